@@ -107,7 +107,7 @@ pub struct GatewayConfig {
     pub bucket_log_interval: Duration,
     /// For tests only: adds the header `x-ferrozone-witness` to responses. It holds the OM Raft
     /// index at which the request took effect, so that a checker can order what clients saw. Off by
-    /// default, because it tells strangers how busy the cluster is.
+    /// default, because it tells anonymous clients how busy the cluster is.
     pub witness: bool,
     /// Whether metrics may name buckets.
     pub has_bucket_metrics: bool,

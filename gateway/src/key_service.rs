@@ -33,11 +33,15 @@ pub trait KeyService: fmt::Debug + Send + Sync {
 /// All encryption keys: that of the cluster with OM, and those with names there or in another
 /// service.
 pub(crate) struct EncryptionKeys {
-    pub(crate) om: Arc<Session>,
-    pub(crate) named: Option<Arc<dyn KeyService>>,
+    om: Arc<Session>,
+    named: Option<Arc<dyn KeyService>>,
 }
 
 impl EncryptionKeys {
+    pub(crate) fn new(om: Arc<Session>, named: Option<Arc<dyn KeyService>>) -> Self {
+        Self { om, named }
+    }
+
     /// See [`SealDataKey`]. Another service knows no accounts.
     pub(crate) async fn seal(
         &self,

@@ -30,7 +30,7 @@ impl Worker for KeyUse {
         loop {
             let uses = gateway.signers.pending_uses(KEY_USES_PER_COMMAND);
             if !uses.is_empty() {
-                let call = gateway.session.call(NoteKeyUse { uses: uses.clone() });
+                let call = gateway.om_outside_retry_loop().call(NoteKeyUse { uses: uses.clone() });
                 call.await.map_err(|error| match error {
                     CallError::Failed(failure) => failure,
                     rejected => Failure::new(Status::Internal, rejected.to_string()),

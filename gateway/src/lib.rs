@@ -62,9 +62,9 @@ pub use delivery::minio::EventOrigin;
 pub use delivery::{Alert, send_alert, send_test_event};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
-pub use protocol::encoded_word::decode as decode_encoded_words;
+pub use protocol::bucket_config::lifecycle::read_file as read_lifecycle_file;
 #[doc(hidden)]
 pub use protocol::fuzz::is_valid_document;
-pub use protocol::lifecycle::read_file as read_lifecycle_file;
+pub use protocol::object::encoded_word::decode as decode_encoded_words;
 pub use proxies::TrustedProxies;
 pub use web_token::{WebToken, WebTokenError, WebTokenVerifier};

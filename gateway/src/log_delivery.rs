@@ -32,8 +32,8 @@ use crate::limits::budget::Budget;
 use crate::limits::payer::Payer;
 use crate::logs::bucket_log::{LARGE_BYTES, LogName, LogSource, PendingLogLines};
 use crate::object::put::store_object;
-use crate::protocol::acl::{UnresolvedAcl, UnresolvedGrantee};
 use crate::protocol::error::S3Error;
+use crate::protocol::object::acl::{UnresolvedAcl, UnresolvedGrantee};
 
 /// Maximum age of lines whose delivery keeps failing. Older ones are dropped.
 const AGE_MAX: Duration = Duration::from_secs(3600);

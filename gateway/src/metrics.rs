@@ -56,7 +56,7 @@ impl RequestMetrics {
 
     /// Counts the traffic of a bucket. Until a request has shown that it `exists`, and beyond
     /// [`BUCKETS_MAX`], it counts under the empty name. `tenant` is the account of the caller,
-    /// which is empty for strangers and `None` for the first account.
+    /// which is empty for anonymous clients and `None` for the first account.
     pub(crate) fn count_bucket(
         &self,
         bucket: &str,

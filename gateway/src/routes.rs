@@ -27,12 +27,12 @@ use wire::om::SnapshotChange;
 use crate::access::operation::{Operation, RequestEffect, RequiredAction};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
-use crate::bucket::config::cors::CORS;
+use crate::bucket::config::cors::{self, CORS};
 use crate::bucket::config::encryption::ENCRYPTION;
 use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::website::WEBSITE;
 use crate::bucket::config::{
-    self, cors, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block,
+    self, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block,
     subscriptions, versioning,
 };
 use crate::bucket::{
@@ -42,12 +42,12 @@ use crate::config::GatewayConfig;
 use crate::object::{
     copy, delete, get, list_parts, parts, post, put, rename, rollback, settings, uploads,
 };
-use crate::protocol::arguments::{Argument, SNAPSHOT_NAME};
-use crate::protocol::copy_source::RENAME_SOURCE_HEADER;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
+use crate::protocol::request::arguments::{Argument, SNAPSHOT_NAME};
+use crate::protocol::request::copy_source::RENAME_SOURCE_HEADER;
+use crate::protocol::request::target::RequestTarget;
 use crate::protocol::response::HandlerResult;
-use crate::protocol::target::RequestTarget;
 use crate::{drop_in, identity};
 
 /// The kind of resource that a request names.

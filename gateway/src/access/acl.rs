@@ -14,11 +14,11 @@ use crate::access::gateway::Gateway;
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
-use crate::protocol::acl::{
+use crate::protocol::error::S3Error;
+use crate::protocol::object::acl::{
     self, ANONYMOUS_ID, MACHINES_ID, NewAcl, UnresolvedAcl, UnresolvedGrantee,
 };
-use crate::protocol::arguments::Arguments;
-use crate::protocol::error::S3Error;
+use crate::protocol::request::arguments::Arguments;
 
 /// Who may do what with a new object.
 pub(crate) struct NewObjectAccess {
@@ -161,7 +161,7 @@ impl RequestContext {
     pub(crate) async fn acl_of_headers(&self) -> Result<Option<NewAcl>, S3Error> {
         let Some(unresolved) = &self.arguments.acl else { return Ok(None) };
         let (acl, arguments) = self.resolve_with_arguments(unresolved).await?;
-        self.resolve_acl_arguments(arguments);
+        self.resolved.set_acl_arguments(arguments);
         Ok(Some(acl))
     }
 
@@ -186,7 +186,7 @@ impl RequestContext {
         if arguments.canned.is_some() {
             arguments.implied.clear();
         }
-        self.resolve_acl_arguments(arguments);
+        self.resolved.set_acl_arguments(arguments);
         Ok(())
     }
 
@@ -229,13 +229,13 @@ impl RequestContext {
             if arguments.canned.is_some() {
                 arguments.implied.clear();
             }
-            self.resolve_acl_arguments(arguments);
+            self.resolved.set_acl_arguments(arguments);
             Ok(acl)
         };
         let acl = acl.await;
 
         // An invalid ACL counts as none.
-        self.resolve_acl_arguments(AclArguments::default());
+        self.resolved.set_acl_arguments(AclArguments::default());
         RequestedAcl { owner, acl }
     }
 

@@ -40,7 +40,7 @@ use crate::access::signer::Signer;
 use crate::config::GatewayConfig;
 use crate::limits::budget::RESERVE_TIMEOUT;
 use crate::protocol::error::S3Error;
-use crate::protocol::target::RequestTarget;
+use crate::protocol::request::target::RequestTarget;
 
 /// Maximum size of the cached signing keys and their policies in bytes. Each access key needs one
 /// for each day and region name, and a user with a usual policy takes about 8 KiB.
@@ -154,14 +154,14 @@ impl SigningKeyCache {
         }
     }
 
-    /// Waits for a turn to ask OM about an access key or an account that a request only names.
+    /// Waits for a permit to ask OM about an access key or an account that a request only names.
     /// Fails with [`Status::Retry`] after a long wait.
-    pub(crate) async fn turn_for(&self, name: &str) -> Result<SemaphorePermit<'_>, CallError> {
+    pub(crate) async fn permit_for(&self, name: &str) -> Result<SemaphorePermit<'_>, CallError> {
         let queue = &self.name_queues[self.name_hasher.hash_one(name) as usize % NAME_QUEUES];
-        let turn = tokio::time::timeout(RESERVE_TIMEOUT, queue.acquire()).await;
-        let turn = turn
+        let permit = tokio::time::timeout(RESERVE_TIMEOUT, queue.acquire()).await;
+        let permit = permit
             .map_err(|_| Failure::new(Status::Retry, "too many concurrent lookups of one name"))?;
-        Ok(turn.expect("it is never closed"))
+        Ok(permit.expect("it is never closed"))
     }
 
     /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been
@@ -473,7 +473,7 @@ fn unknown_key(
 }
 
 async fn sign_v2(gateway: &Gateway, request: SignV2) -> Result<SignedV2, CallError> {
-    let _turn = gateway.keys.turn_for(&request.access_key).await?;
+    let _permit = gateway.keys.permit_for(&request.access_key).await?;
     gateway.session.call(request).await
 }
 
@@ -491,10 +491,10 @@ pub(super) async fn fetch_signing_key(
             service: scope.service.to_owned(),
             token: scope.token.clone(),
         };
-        let turn = keys.turn_for(&scope.access_key).await?;
+        let permit = keys.permit_for(&scope.access_key).await?;
         let wire::om::SigningKey { user, key, access_version, credential } =
             gateway.session.call(request).await?;
-        drop(turn);
+        drop(permit);
 
         let signer = gateway.signers.of(&scope.access_key, user, credential, access_version).await;
         Ok(Arc::new(CachedSigningKey {

@@ -20,10 +20,10 @@ use crate::access::gateway::Gateway;
 use crate::access::operation::RequiredAction;
 use crate::access::permission::{AUTHORIZATION_ATTEMPTS_MAX, object_of};
 use crate::access::signer::Signer;
-use crate::protocol::arguments::{Argument, Arguments};
-use crate::protocol::encryption::RequestedEncryption;
-use crate::protocol::ids::version_name;
+use crate::protocol::object::encryption::RequestedEncryption;
+use crate::protocol::object::ids::version_name;
 use crate::protocol::query::Query;
+use crate::protocol::request::arguments::{Argument, Arguments};
 
 /// The arguments that the headers of a question can have.
 const ARGUMENTS: &[Argument] = &[

@@ -51,59 +51,60 @@ impl<'a> VersionDetails<'a> {
     }
 }
 
-impl RequestContext {
-    /// Removes what the caller may not read from the details of versions. Each comes with its key,
-    /// and with its id unless it is the current one.
-    pub(crate) async fn hide_unreadable_versions(
-        &self,
-        bucket: &AuthorizedBucket,
-        versions: Vec<(&str, Option<&str>, &mut ObjectDetails)>,
-    ) {
-        let version = |(key, version_id, details)| VersionDetails { key, version_id, details };
-        let versions = versions.into_iter().map(version).collect();
-        self.hide_unreadable(bucket, versions).await;
-    }
+/// Removes what the caller may not read from the details of versions. Each comes with its key,
+/// and with its id unless it is the current one.
+pub(crate) async fn hide_unreadable_versions(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    versions: Vec<(&str, Option<&str>, &mut ObjectDetails)>,
+) {
+    let version = |(key, version_id, details)| VersionDetails { key, version_id, details };
+    let versions = versions.into_iter().map(version).collect();
+    hide_unreadable(context, bucket, versions).await;
+}
 
-    /// Removes what the caller may not read from the details of changes.
-    pub(crate) async fn hide_unreadable_changes(
-        &self,
-        bucket: &AuthorizedBucket,
-        changes: &mut [Change],
-    ) {
-        let is_versioned = bucket.info.settings.versioning.is_some();
-        let versions =
-            changes.iter_mut().filter_map(|it| VersionDetails::of_change(it, is_versioned));
-        let versions = versions.collect();
-        self.hide_unreadable(bucket, versions).await;
-    }
+/// Removes what the caller may not read from the details of changes.
+pub(crate) async fn hide_unreadable_changes(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    changes: &mut [Change],
+) {
+    let is_versioned = bucket.info.settings.versioning.is_some();
+    let versions = changes.iter_mut().filter_map(|it| VersionDetails::of_change(it, is_versioned));
+    let versions = versions.collect();
+    hide_unreadable(context, bucket, versions).await;
+}
 
-    async fn hide_unreadable(&self, bucket: &AuthorizedBucket, versions: Vec<VersionDetails<'_>>) {
-        if versions.is_empty() {
-            return;
+async fn hide_unreadable(
+    context: &RequestContext,
+    bucket: &AuthorizedBucket,
+    versions: Vec<VersionDetails<'_>>,
+) {
+    if versions.is_empty() {
+        return;
+    }
+    let signer = context.caller.signer();
+    let requester = context.caller.requester(signer.as_deref());
+    let reader = AccessQuery {
+        bucket: Some(bucket.info.name.as_str()),
+        settings: Some(&context.arguments.settings),
+        ..AccessQuery::of_service(requester, Action::GetObject, present_conditions(context))
+    };
+
+    // These rules bound the work for all versions together. Most need one or two decisions.
+    let permissions = signer.as_ref().map(|signer| &signer.permissions);
+    let batch = bucket.rules.for_batch(2 * versions.len(), permissions);
+    let rules = batch.of_owner(&bucket.info.owner.id.0);
+    for (position, version) in versions.into_iter().enumerate() {
+        version.hide_unreadable(&reader, &rules);
+        batch.pause().await;
+        if (position + 1) % KEYS_PER_PAUSE == 0 {
+            tokio::task::yield_now().await;
         }
-        let signer = self.caller.signer();
-        let requester = self.caller.requester(signer.as_deref());
-        let reader = AccessQuery {
-            bucket: Some(bucket.info.name.as_str()),
-            settings: Some(&self.arguments.settings),
-            ..AccessQuery::of_service(requester, Action::GetObject, self.present_conditions())
-        };
-
-        // These rules bound the work for all versions together. Most need one or two decisions.
-        let permissions = signer.as_ref().map(|signer| &signer.permissions);
-        let batch = bucket.rules.for_batch(2 * versions.len(), permissions);
-        let rules = batch.of_owner(&bucket.info.owner.id.0);
-        for (position, version) in versions.into_iter().enumerate() {
-            version.hide_unreadable(&reader, &rules);
-            batch.pause().await;
-            if (position + 1) % KEYS_PER_PAUSE == 0 {
-                tokio::task::yield_now().await;
-            }
-        }
     }
+}
 
-    /// Returns the facts about the request as they are now. A stream may have begun days ago.
-    pub(super) fn present_conditions(&self) -> RequestProperties<'_> {
-        RequestProperties { time_ms: wire::clock::now_ms(), ..self.conditions() }
-    }
+/// Returns the facts about the request as they are now. A stream may have begun days ago.
+pub(super) fn present_conditions(context: &RequestContext) -> RequestProperties<'_> {
+    RequestProperties { time_ms: wire::clock::now_ms(), ..context.conditions() }
 }

@@ -17,8 +17,8 @@ use wire::gateway::ClusterSpace;
 use wire::load::{RequestSamples, SAMPLE_INTERVAL, SAMPLES};
 
 use crate::access::authentication::SigningKeyCache;
+use crate::access::bucket_cache::BucketCache;
 use crate::access::documents::DocumentCache;
-use crate::access::permission::BucketCache;
 use crate::access::rules::BucketRulesCache;
 use crate::access::signer::Signers;
 use crate::access::watch_polls::WatchPolls;
@@ -38,8 +38,8 @@ use crate::protocol::response::RequestId;
 /// Maximum number of slow downloads that hold a piece at once. This also limits the calls to
 /// datanodes and the share of the processor that thousands of them get.
 const SLOW_READS_MAX: usize = 64;
-/// Maximum number of objects that are looked up at once for strangers and links.
-const VISITOR_LOOKUPS_MAX: usize = 128;
+/// Maximum number of objects that are looked up at once for anonymous clients and links.
+const ANONYMOUS_LOOKUPS_MAX: usize = 128;
 /// Maximum number of signed calls of IAM and STS that are performed at once.
 const IDENTITY_CALLS_MAX: usize = 16;
 /// Maximum number of watches that wait at OM at once. Each takes one of the calls that a gateway
@@ -51,7 +51,8 @@ const POLLING_WATCHES_MAX: usize = 8;
 /// The S3 gateway.
 pub struct Gateway {
     pub(crate) config: GatewayConfig,
-    pub(crate) session: Arc<Session>,
+    /// Private to `access`, so that handlers need an `Attempt` to call OM.
+    pub(super) session: Arc<Session>,
     pub(crate) writer: Arc<KeyWriter>,
     pub(crate) reader: Arc<KeyReader>,
     pub(crate) keys: SigningKeyCache,
@@ -69,15 +70,15 @@ pub struct Gateway {
     pub(crate) download_memory: Arc<Budget>,
     /// What downloads and copies take in addition if it is free. Nothing ever waits for it.
     pub(crate) read_ahead_memory: Arc<Budget>,
-    /// The turns of downloads that have no memory of their own (see `object::download`).
+    /// The permits of downloads that have no memory of their own (see `object::download`).
     pub(crate) slow_reads: Arc<Budget>,
-    /// The turns of strangers and links to look up an object.
-    pub(super) visitor_lookups: Arc<Budget>,
-    /// The turns of accounts to make a call of IAM or STS.
+    /// The permits of anonymous clients and links to look up an object.
+    pub(super) anonymous_lookups: Arc<Budget>,
+    /// The permits of accounts to make a call of IAM or STS.
     pub(crate) identity_calls: Arc<Budget>,
-    /// The turns of watches to wait at OM for a change.
+    /// The permits of watches to wait at OM for a change.
     pub(crate) waiting_watches: Arc<Budget>,
-    /// The turns of watches to ask OM without waiting.
+    /// The permits of watches to ask OM without waiting.
     pub(crate) polling_watches: Arc<Budget>,
     /// Tells idle event streams when they have something to read.
     pub(super) watch_polls: WatchPolls,
@@ -128,10 +129,7 @@ impl Gateway {
         // Start at a random number, so that request ids do not repeat after a restart.
         let next_request = AtomicU64::new(wire::random::u64());
         Ok(Arc::new(Self {
-            encryption_keys: EncryptionKeys {
-                om: session.clone(),
-                named: config.key_service.clone(),
-            },
+            encryption_keys: EncryptionKeys::new(session.clone(), config.key_service.clone()),
             config,
             session,
             writer,
@@ -149,7 +147,7 @@ impl Gateway {
             download_memory,
             read_ahead_memory,
             slow_reads: Budget::new(SLOW_READS_MAX),
-            visitor_lookups: Budget::new(VISITOR_LOOKUPS_MAX),
+            anonymous_lookups: Budget::new(ANONYMOUS_LOOKUPS_MAX),
             identity_calls: Budget::new(IDENTITY_CALLS_MAX),
             waiting_watches: Budget::new(WAITING_WATCHES_MAX),
             watch_polls: WatchPolls::default(),
@@ -168,6 +166,15 @@ impl Gateway {
             stopping: CancellationToken::new(),
             next_request,
         }))
+    }
+
+    /// Returns the session with OM for a call that is not retried if a cached permission is
+    /// outdated. Handlers normally use `RequestContext::om` instead.
+    ///
+    /// Use this only for background work, for calls that carry no bucket reference or authority for
+    /// OM to check, and for optional details that are omitted if the call fails.
+    pub(crate) fn om_outside_retry_loop(&self) -> &Arc<Session> {
+        &self.session
     }
 
     /// Tells the gateway how much space all datanodes have, so that it can say how that has

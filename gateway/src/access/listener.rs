@@ -13,6 +13,7 @@ use auth::{
 use wire::om::Rejection;
 
 use crate::access::authentication::retired_key_count;
+use crate::access::details::present_conditions;
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::protocol::error::S3Error;
@@ -26,85 +27,88 @@ pub(crate) enum ListenerRight {
     Listening,
 }
 
-impl RequestContext {
-    /// Fails if the credentials or the presigned URL have expired since the request arrived.
-    pub(crate) fn check_expiry(&self) -> Result<(), S3Error> {
-        // A rotation of the cluster key ends all sessions, but changes no row that OM checks.
-        if self.user()?.retired_keys.is_some_and(|count| count < retired_key_count(&self.gateway)) {
-            return Err(Rejection::InvalidToken.into());
-        }
-
-        let now_ms = wire::clock::now_ms();
-        let scheme = self.user()?.verified.signature().scheme;
-        if matches!(scheme, SignatureScheme::QueryV4 | SignatureScheme::QueryV2) {
-            auth::parse(&self.parts, now_ms, self.gateway.keys.settings())?;
-        }
-        self.caller.signer().map_or(Ok(()), |signer| signer.check_time(now_ms))
+/// Fails if the credentials or the presigned URL have expired since the request arrived.
+pub(crate) fn check_expiry(context: &RequestContext) -> Result<(), S3Error> {
+    // A rotation of the cluster key ends all sessions, but changes no row that OM checks.
+    if context.user()?.retired_keys.is_some_and(|count| count < retired_key_count(&context.gateway))
+    {
+        return Err(Rejection::InvalidToken.into());
     }
 
-    /// Checks that the caller may listen to the changes below a prefix of a bucket.
-    pub(crate) fn authorize_listener(
-        &self,
-        prefix: &str,
-        bucket: &AuthorizedBucket,
-    ) -> Result<ListenerRight, S3Error> {
-        let signer = self.caller.signer();
-        let requester = self.caller.requester(signer.as_deref());
-        let permissions = signer.as_ref().map(|signer| &signer.permissions);
-        let rules = AccessRules { permissions, ..bucket.rules.of_owner(&bucket.info.owner.id.0) };
-        let query = |action| AccessQuery {
-            bucket: Some(bucket.info.name.as_str()),
-            settings: Some(&self.arguments.settings),
-            listing: ListingArguments { prefix: Some(prefix), ..ListingArguments::default() },
-            ..AccessQuery::of_service(requester, action, self.present_conditions())
-        };
-        let refusal = |action, verdict| {
-            S3Error::access_denied(auth::explain(&query(action), &rules, verdict))
-        };
+    let now_ms = wire::clock::now_ms();
+    let scheme = context.user()?.verified.signature().scheme;
+    if matches!(scheme, SignatureScheme::QueryV4 | SignatureScheme::QueryV2) {
+        auth::parse(&context.parts, now_ms, context.gateway.keys.settings())?;
+    }
+    context.caller.signer().map_or(Ok(()), |signer| signer.check_time(now_ms))
+}
 
-        let (mut listing, mut listening) =
-            (vec![Action::ListBucket], vec![Action::ListenBucketNotification]);
-        listing.extend(bucket.info.settings.versioning.map(|_| Action::ListBucketVersions));
-        listening.extend(self.target.bucket.is_none().then_some(Action::ListenNotification));
-        for &action in listing.iter().chain(&listening) {
-            if auth::is_denied_explicitly(&query(action), &rules) {
-                return Err(match auth::authorize(&query(action), &rules) {
-                    AccessVerdict::Denied(VerdictReason::Blocked) => S3Error::all_access_disabled(),
-                    _ => S3Error::access_denied(format!("a rule denies {}", action.name())),
-                });
-            }
-        }
+/// Checks that the caller may listen to the changes below a prefix of a bucket.
+pub(crate) fn authorize_listener(
+    context: &RequestContext,
+    prefix: &str,
+    bucket: &AuthorizedBucket,
+) -> Result<ListenerRight, S3Error> {
+    let signer = context.caller.signer();
+    let requester = context.caller.requester(signer.as_deref());
+    let permissions = signer.as_ref().map(|signer| &signer.permissions);
+    let rules = AccessRules { permissions, ..bucket.rules.of_owner(&bucket.info.owner.id.0) };
+    let query = |action| AccessQuery {
+        bucket: Some(bucket.info.name.as_str()),
+        settings: Some(&context.arguments.settings),
+        listing: ListingArguments { prefix: Some(prefix), ..ListingArguments::default() },
+        ..AccessQuery::of_service(requester, action, present_conditions(context))
+    };
+    let refusal =
+        |action, verdict| S3Error::access_denied(auth::explain(&query(action), &rules, verdict));
 
-        let check = |action: Action| match auth::authorize(&query(action), &rules) {
-            AccessVerdict::Allowed(_) => Ok(()),
-            verdict => Err(refusal(action, verdict)),
-        };
-        if listening.into_iter().any(|action| check(action).is_ok()) {
-            return Ok(ListenerRight::Listening);
+    let (mut listing, mut listening) =
+        (vec![Action::ListBucket], vec![Action::ListenBucketNotification]);
+    listing.extend(bucket.info.settings.versioning.map(|_| Action::ListBucketVersions));
+    listening.extend(context.target.bucket.is_none().then_some(Action::ListenNotification));
+    for &action in listing.iter().chain(&listening) {
+        if auth::is_denied_explicitly(&query(action), &rules) {
+            return Err(match auth::authorize(&query(action), &rules) {
+                AccessVerdict::Denied(VerdictReason::Blocked) => S3Error::all_access_disabled(),
+                _ => S3Error::access_denied(format!("a rule denies {}", action.name())),
+            });
         }
-        listing.into_iter().try_for_each(check).map(|()| ListenerRight::Listing)
     }
 
-    /// Checks that the caller may open the stream of all buckets of its account. Each bucket is
-    /// still judged by itself.
-    pub(crate) fn authorize_account_listener(&self) -> Result<ListenerRight, S3Error> {
-        let signer = self.caller.signer();
-        let requester = self.caller.requester(signer.as_deref());
-        let rules = AccessRules {
-            owner: Some(&self.user()?.identity.user_id),
-            permissions: signer.as_ref().map(|signer| &signer.permissions),
-            ..AccessRules::default()
-        };
-        let action = Action::ListenNotification;
-        let query = AccessQuery {
-            bucket: Some("*"),
-            settings: Some(&self.arguments.settings),
-            ..AccessQuery::of_service(requester, action, self.present_conditions())
-        };
+    let check = |action: Action| match auth::authorize(&query(action), &rules) {
+        AccessVerdict::Allowed(_) => Ok(()),
+        verdict => Err(refusal(action, verdict)),
+    };
+    if listening.into_iter().any(|action| check(action).is_ok()) {
+        return Ok(ListenerRight::Listening);
+    }
+    listing.into_iter().try_for_each(check).map(|()| ListenerRight::Listing)
+}
 
-        match auth::authorize(&query, &rules) {
-            AccessVerdict::Allowed(_) => Ok(ListenerRight::Listening),
-            _ => self.authorize_own(Action::ListAllMyBuckets).map(|()| ListenerRight::Listing),
-        }
+/// Checks that the caller may open the stream of all buckets of its account. Each bucket is
+/// still judged by itself.
+pub(crate) fn authorize_account_listener(
+    context: &RequestContext,
+) -> Result<ListenerRight, S3Error> {
+    let signer = context.caller.signer();
+    let requester = context.caller.requester(signer.as_deref());
+    let rules = AccessRules {
+        owner: Some(&context.user()?.identity.user_id),
+        permissions: signer.as_ref().map(|signer| &signer.permissions),
+        ..AccessRules::default()
+    };
+    let action = Action::ListenNotification;
+    let query = AccessQuery {
+        bucket: Some("*"),
+        settings: Some(&context.arguments.settings),
+        ..AccessQuery::of_service(requester, action, present_conditions(context))
+    };
+
+    match auth::authorize(&query, &rules) {
+        AccessVerdict::Allowed(_) => Ok(ListenerRight::Listening),
+        _ => context
+            .authorizer()
+            .authorize_own(Action::ListAllMyBuckets)
+            .map(|()| ListenerRight::Listing),
     }
 }

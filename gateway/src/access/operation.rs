@@ -6,7 +6,7 @@
 use auth::{Action, ActionScope};
 use wire::om::{KeySettings, WriteCondition};
 
-use crate::protocol::arguments::{Argument, Arguments};
+use crate::protocol::request::arguments::{Argument, Arguments};
 
 /// An S3 operation.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,13 +3,10 @@
 //! Not here: how it is made (see `service::extract`), its body (see `body`).
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use auth::{
-    AclArguments, Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo,
-    UserIdentity, WriteArguments,
-};
+use auth::{Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo, UserIdentity};
 use client::http::tls::TlsSession;
 use client::http::{ClientOrigin, Holder, SignerName};
 use http::header::{AsHeaderName, CONTENT_TYPE, REFERER, USER_AGENT};
@@ -18,32 +15,26 @@ use http::{HeaderMap, HeaderValue, Method, Request};
 use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
-use wire::om::{
-    Acl, BucketInfo, ChangeSource, ClientInfo, DataKeyHolder, KeyInfo, KeySettings, PrincipalKind,
-    RequestInfo, StorageClass, UploadInfo, UserId, UserInfo, WATCHED,
-};
+use wire::om::{BucketInfo, UserId, UserInfo};
 
 use crate::access::authentication::{Caller, VerifiedUser};
 use crate::access::gateway::Gateway;
 use crate::access::operation::{Operation, RequiredAction};
+use crate::access::resolved::ResolvedArguments;
 use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::limits::payer::{Payer, is_link};
 use crate::limits::rate::Pacer;
 use crate::logs::bucket_log::{DeletedKey, LogSource};
-use crate::protocol::acl::UnresolvedAcl;
-use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
+use crate::protocol::request::arguments::Arguments;
+use crate::protocol::request::target::{Addressing, RequestTarget};
 use crate::protocol::response::RequestId;
-use crate::protocol::target::{Addressing, RequestTarget};
 
 /// Memory in bytes that an entry of a listing usually takes, in OM's page and in the response
 /// together.
 const LISTED_ENTRY_BYTES: usize = 1024;
-
-/// Maximum length of the user agent that a change records, in bytes.
-const USER_AGENT_BYTES_MAX: usize = 256;
 
 /// Writes a log. The authorizer is asked whether the target's rules permit it to the service that
 /// delivers logs.
@@ -133,23 +124,6 @@ pub(crate) struct RequestLogFields {
     pub(crate) resource: Option<String>,
     /// What it changes or issues. It never has a secret.
     pub(crate) details: Option<String>,
-}
-
-/// Values that permission depends on but that are not in the head. The handler supplies them.
-#[derive(Default)]
-pub(crate) struct ResolvedArguments {
-    /// See [`RequestContext::resolve_settings`].
-    settings: Mutex<Option<Arc<KeySettings>>>,
-    /// See [`RequestContext::resolve_upload`].
-    upload: OnceLock<Option<(StorageClass, Option<DataKeyHolder>)>>,
-    /// The redirect and the ACL of the object of [`RequestContext::resolve_stored`].
-    stored: OnceLock<(Option<String>, Option<Acl>)>,
-    /// See [`RequestContext::resolve_source_bucket`].
-    source_bucket: OnceLock<BucketName>,
-    /// See [`RequestContext::resolve_acl_arguments`].
-    acl: OnceLock<Box<AclArguments>>,
-    /// See [`RequestContext::resolve_owner_only`].
-    is_owner_only: AtomicBool,
 }
 
 /// An authenticated request. It is shared by reference count, so work that outlives the connection
@@ -336,149 +310,6 @@ impl RequestContext {
         }
     }
 
-    /// Returns what the request writes, as far as it is known by now.
-    pub(super) fn writing(&self) -> WriteArguments<'_> {
-        let mut writing =
-            WriteArguments { is_partial: self.operation.is_partial, ..self.arguments.writing() };
-
-        if let Some(Some((class, encryption))) = self.resolved.upload.get() {
-            // Most uploads of the default class have named none.
-            writing.storage_class = Some(*class).filter(|class| *class != StorageClass::default());
-            writing.encryption = encryption.as_ref();
-        } else {
-            writing.is_upload_unknown =
-                self.operation.has(Argument::Upload) || self.operation.has(Argument::AsStored);
-        }
-
-        let awaits_object =
-            self.operation.has(Argument::AsStored) && self.resolved.stored.get().is_none();
-        writing.is_redirect_unknown = awaits_object;
-        if let Some((redirect, _)) = self.resolved.stored.get() {
-            writing.redirect = redirect.as_deref().map(str::as_bytes);
-        }
-
-        match (self.resolved.acl.get(), &self.arguments.acl) {
-            (Some(acl), _) => writing.acl = Some(acl),
-            (None, Some(acl)) => writing.is_acl_unknown = matches!(acl, UnresolvedAcl::Grants(_)),
-            (None, None) => {
-                writing.is_acl_unknown = awaits_object || self.operation.has(Argument::AclBody)
-            }
-        }
-
-        if let (Some((bucket, _)), Some(source)) =
-            (&mut writing.copy_source, self.resolved.source_bucket.get())
-        {
-            *bucket = source.as_str();
-        }
-        writing
-    }
-
-    /// Tells the authorizer which multipart upload the request continues, or that there is no such
-    /// upload in progress.
-    pub(crate) fn resolve_upload(&self, upload: Option<&UploadInfo>) {
-        // As for PutObject, policies see only an encryption that the client has named.
-        let holder = |upload: &UploadInfo| {
-            let named = upload.encryption.as_ref().filter(|_| !upload.has_default_encryption);
-            named.map(|encryption| encryption.holder.clone())
-        };
-        self.resolved
-            .upload
-            .get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
-    }
-
-    /// Tells the authorizer how the object is stored that the request moves. Fails if an earlier
-    /// attempt has moved one that was stored in another way.
-    pub(crate) fn resolve_stored(&self, object: &KeyInfo) -> Result<(), S3Error> {
-        let tags = object.settings.tags.clone();
-        self.resolve_settings(KeySettings { tags, ..KeySettings::default() });
-
-        let holder = object.attributes.encryption.as_ref().map(|it| it.holder.clone());
-        let stored = Some((object.head.storage_class, holder));
-        let more = (object.attributes.website_redirect.clone(), object.settings.acl.clone());
-        let is_same = *self.resolved.upload.get_or_init(|| stored.clone()) == stored
-            && *self.resolved.stored.get_or_init(|| more.clone()) == more;
-        if is_same { Ok(()) } else { Err(S3Error::conflict()) }
-    }
-
-    /// Tells the authorizer which ACL the request sets, once its body is read and its users are
-    /// looked up.
-    pub(super) fn resolve_acl_arguments(&self, acl: AclArguments) {
-        self.resolved.acl.get_or_init(|| Box::new(acl));
-    }
-
-    /// Tells the authorizer whether the moved object will belong to the bucket's owner and have no
-    /// ACL.
-    pub(crate) fn resolve_owner_only(&self, is_owner_only: bool) {
-        self.resolved.is_owner_only.store(is_owner_only, Ordering::Relaxed);
-    }
-
-    /// Returns the canned ACLs with which an upload would store the same object as this request,
-    /// which names none.
-    pub(super) fn equivalent_acls(&self) -> &'static [&'static str] {
-        if self.resolved.is_owner_only.load(Ordering::Relaxed) {
-            &["bucket-owner-full-control", "bucket-owner-read", "private"]
-        } else {
-            &[]
-        }
-    }
-
-    /// Whether [`Self::resolve_upload`] was told that the upload is not in progress.
-    pub(super) fn is_upload_missing(&self) -> bool {
-        matches!(self.resolved.upload.get(), Some(None))
-    }
-
-    /// Tells the authorizer which bucket a copy reads, because the request may name a link to it.
-    pub(crate) fn resolve_source_bucket(&self, bucket: &BucketInfo) {
-        if let Some(source) = &bucket.source {
-            self.resolved.source_bucket.get_or_init(|| source.clone());
-        }
-    }
-
-    /// Tells the authorizer which tags and so on the request sets by its body or by the source of a
-    /// copy. Policies can refer to them, so a handler calls this before the call to OM that sets
-    /// them.
-    pub(crate) fn resolve_settings(&self, settings: KeySettings) {
-        *self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Arc::new(settings));
-    }
-
-    /// Returns what [`Self::resolve_settings`] was last called with.
-    pub(super) fn resolved_settings(&self) -> Option<Arc<KeySettings>> {
-        self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Describes the request for the journal of a bucket that it changes.
-    pub(super) fn change_source(&self, bucket: &BucketInfo) -> ChangeSource {
-        // MinIO's records make the journal larger, so only buckets that can have them pay for it.
-        let has_minio_records =
-            self.gateway.config.minio.is_some() || bucket.settings.documents.contains(&WATCHED);
-        let principal = self.caller.identity().map(|identity| identity.unique_id());
-        ChangeSource::Request(RequestInfo {
-            principal: principal.unwrap_or_else(|| "Anonymous".to_owned()),
-            address: self.connection.address.map(|address| address.to_string()).unwrap_or_default(),
-            id: self.id.as_ref().map_or("", RequestId::as_str).to_owned(),
-            is_post: self.parts.method == Method::POST,
-            client: has_minio_records.then(|| self.client_info()),
-        })
-    }
-
-    /// Names the caller as MinIO does, where the root user's name is its access key.
-    fn client_info(&self) -> ClientInfo {
-        let config = &self.gateway.config;
-        let name = self.caller.identity().map(|user| match (user.iam(), &config.minio) {
-            (Some(principal), _) if principal.kind != PrincipalKind::LimitedRoot => {
-                principal.name.clone()
-            }
-            (_, Some(minio)) if config.is_first_account(&user.user_id) => {
-                minio.root.read().access_key.clone()
-            }
-            _ => user.account_id.clone(),
-        });
-        let user_agent = self.header(USER_AGENT.as_str()).unwrap_or_default();
-        let user_agent = user_agent.chars().take(USER_AGENT_BYTES_MAX).collect();
-        ClientInfo { name: name.unwrap_or_default(), user_agent }
-    }
-
     /// Notes something for the access log.
     pub(crate) fn update_log_fields(&self, note: impl FnOnce(&mut RequestLogFields)) {
         note(&mut self.log_fields.lock().unwrap_or_else(PoisonError::into_inner));
@@ -532,15 +363,17 @@ impl RequestContext {
         self.connection.payer(&self.caller, self.parts.uri.path())
     }
 
-    /// Waits until a stranger or a link may look up an object. Thousands of them can arrive at
-    /// once, and the calls of users to OM must not queue behind theirs. A user needs no turn.
-    pub(crate) async fn lookup_turn(&self) -> Result<Option<BudgetGrant>, S3Error> {
+    /// Waits until an anonymous client or a link may look up an object. Thousands of them can
+    /// arrive at once, and the calls of users to OM must not queue behind theirs. A user needs no
+    /// permit.
+    pub(crate) async fn lookup_permit(&self) -> Result<Option<BudgetGrant>, S3Error> {
         let payer = self.payer();
         if payer.group.is_none() {
             return Ok(None);
         }
-        let turn = Box::pin(self.gateway.visitor_lookups.reserve(&payer.ungrouped(), 1, 1)).await;
-        turn.map(Some).map_err(|_| S3Error::slow_down("too many downloads are waiting to start"))
+        let permit =
+            Box::pin(self.gateway.anonymous_lookups.reserve(&payer.ungrouped(), 1, 1)).await;
+        permit.map(Some).map_err(|_| S3Error::slow_down("too many downloads are waiting to start"))
     }
 
     /// Waits for the memory to read or write a document. A small one needs no grant.

@@ -17,8 +17,8 @@ use memchr::memmem;
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, RequestBody};
 use crate::protocol::error::S3Error;
-use crate::protocol::form::{FormFields, read_disposition};
-use crate::protocol::post_policy::SizeRange;
+use crate::protocol::request::form::{FormFields, read_disposition};
+use crate::protocol::request::post_policy::SizeRange;
 
 /// Maximum size in bytes of everything before the file, as on AWS. What follows the file may have
 /// as much.

@@ -29,8 +29,8 @@ use crate::access::request::RequestContext;
 use crate::limits::budget::guarded;
 use crate::limits::occupancy::Occupancy;
 use crate::limits::rate::{LONG_BODY_BYTES, Pacer};
-use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
+use crate::protocol::object::checksum;
 
 /// A body that is read whole is charged this many times, because its handler also holds what it
 /// parses from it.

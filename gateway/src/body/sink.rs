@@ -5,17 +5,17 @@
 //! ```
 //!
 //! A block gets its memory before it is read. If it has waited 100 ms for its client, it gives that
-//! back and is *parked*: it pays only for what has arrived, until it is full. If its payer may park
-//! no more, it is written early.
+//! back and is *deferred*: it pays only for what has arrived, until it is full. If its payer has no
+//! memory left for deferred blocks, it is written early.
 //!
-//! Parking admits another upload, which helps only if the client is the bottleneck. If the disks or
-//! the CPUs are, all uploads become slower, more are parked, and memory grows for nothing. So while
-//! no other payer waits, a client that keeps up with the disks is not parked, and the time that an
-//! upload waits for a CPU is forgiven after each run.
+//! Deferring admits another upload, which helps only if the client is the bottleneck. If the disks
+//! or the CPUs are, all uploads become slower, more are deferred, and memory grows for nothing. So
+//! while no other payer waits, a client that keeps up with the disks is not deferred, and the time
+//! that an upload waits for a CPU is forgiven after each run.
 //!
 //! Invariants:
 //! * Only the first block can fail for lack of memory, so nothing has been written by then. It fails
-//!   before the body is read, or when it was parked and is full.
+//!   before the body is read, or when it was deferred and is full.
 //! * Every block but the last has whole chunks, so none ends inside an encrypted segment.
 //!
 //! Not here: the budgets (`limits::upload_memory`), other digests than MD5 (`store`).
@@ -49,9 +49,9 @@ const RUN_CHUNKS: usize = 4;
 /// Number of blocks by which the MD5 may lag. It catches up while the last ones are being written.
 const MD5_LAG_BLOCKS: usize = 3;
 /// How long an upload waits for the memory of its first block before it gets SlowDown. Most clients
-/// wait 30 seconds or more for a response. If the block is parked, it may wait this long again.
+/// wait 30 seconds or more for a response. If the block is deferred, it may wait this long again.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(25);
-/// How far a client may fall behind before its block is parked. Others wait meanwhile.
+/// How far a client may fall behind before its block is deferred. Others wait meanwhile.
 const CLIENT_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// How a body is stored.
@@ -82,7 +82,7 @@ pub(crate) struct BodySink<'a> {
     rest: Option<u64>,
     /// The beginning of the next run.
     run: BytesMut,
-    /// The memory of `run` and of the source. With it, a block can always be parked when it is empty.
+    /// The memory of `run` and of the source. With it, an empty block can always be deferred.
     _own_memory: BudgetGrant,
     block: Option<OpenBlock>,
 }
@@ -109,7 +109,7 @@ enum OpenMemory {
         scheduling_delay: Duration,
     },
     /// The grant covers the runs.
-    Parked(BudgetGrant),
+    Deferred(BudgetGrant),
 }
 
 impl OpenBlock {
@@ -187,7 +187,7 @@ impl<'a> BodySink<'a> {
                     return received;
                 }
             }
-            self.park();
+            self.defer();
         }
 
         if let Some(block) = &mut self.block
@@ -260,7 +260,7 @@ impl<'a> BodySink<'a> {
         Ok(())
     }
 
-    /// Waits for the memory of the next block. The first of a body of unknown length begins parked.
+    /// Waits for the memory of the next block. If the length is unknown, the first is deferred.
     async fn open_block(&mut self, is_first: bool) -> Result<OpenBlock, S3Error> {
         self.blocks.ready().await?;
         let (gateway, rest) = (self.gateway, self.rest.unwrap_or(u64::MAX));
@@ -284,7 +284,7 @@ impl<'a> BodySink<'a> {
             (reserved(memory), admission)
         } else {
             // A body of unknown length is often short, and should not wait among the long ones.
-            (OpenMemory::Parked(uploads.slow.empty_grant(&self.payer)), None)
+            (OpenMemory::Deferred(uploads.slow.empty_grant(&self.payer)), None)
         };
         Ok(OpenBlock { runs: Vec::new(), code, left, memory, is_first, admission })
     }
@@ -311,7 +311,7 @@ impl<'a> BodySink<'a> {
                 }
                 true
             }
-            OpenMemory::Parked(grant) => {
+            OpenMemory::Deferred(grant) => {
                 grant.try_grow(stored.len(), self.gateway.config.block_bytes / 2)
             }
         };
@@ -324,15 +324,15 @@ impl<'a> BodySink<'a> {
         Ok(())
     }
 
-    /// Gives the memory of the open block back. Writes its runs now if they cannot be parked.
-    fn park(&mut self) {
+    /// Gives the memory of the open block back. Writes its runs now if they cannot be deferred.
+    fn defer(&mut self) {
         let Some(block) = &mut self.block else { return };
         let mut grant = self.gateway.upload_memory.slow.empty_grant(&self.payer);
         let small = self.gateway.config.block_bytes / 2;
-        let is_parked = block.runs.is_empty() || grant.try_grow(block.length(), small);
+        let is_deferred = block.runs.is_empty() || grant.try_grow(block.length(), small);
 
-        let reserved = std::mem::replace(&mut block.memory, OpenMemory::Parked(grant));
-        if !is_parked && let OpenMemory::Reserved { mut memory, .. } = reserved {
+        let reserved = std::mem::replace(&mut block.memory, OpenMemory::Deferred(grant));
+        if !is_deferred && let OpenMemory::Reserved { mut memory, .. } = reserved {
             memory.begin_write(with_parity(block.length(), block.code));
             let runs = std::mem::take(&mut block.runs);
             block.is_first = false;
@@ -351,7 +351,7 @@ impl<'a> BodySink<'a> {
         self.blocks.push(block, memory);
     }
 
-    /// Begins to write the open block. A parked one first waits for its turn.
+    /// Begins to write the open block. A deferred one first waits for its turn.
     async fn write_block(&mut self) -> Result<(), S3Error> {
         let Some(block) = self.block.take().filter(|block| !block.runs.is_empty()) else {
             return Ok(());
@@ -359,11 +359,11 @@ impl<'a> BodySink<'a> {
         let bytes = with_parity(block.length(), block.code);
         let mut memory = match block.memory {
             OpenMemory::Reserved { memory, .. } => memory,
-            OpenMemory::Parked(_grant) => {
+            OpenMemory::Deferred(_grant) => {
                 self.blocks.ready().await?;
-                let turn = self.gateway.upload_memory.reserve_for_parked(&self.payer, bytes);
+                let turn = self.gateway.upload_memory.reserve_for_deferred(&self.payer, bytes);
                 if block.is_first {
-                    // Parked blocks can hold more than the disks write before their clients time
+                    // Deferred blocks can hold more than the disks write before their clients time
                     // out. Rejecting new uploads keeps the queue short for those in progress.
                     Box::pin(timeout(ADMISSION_TIMEOUT, turn)).await.map_err(|_| overloaded())?
                 } else {
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_keeps_up_with_the_disks_is_parked_only_for_another_payer() {
+    async fn a_client_that_keeps_up_with_the_disks_is_deferred_only_for_another_payer() {
         let config = GatewayConfig { body_memory_bytes: 4 * BLOCK, ..GatewayConfig::default() };
         let (gateway, _) = gateway_with(config).await;
         let mut sink = begin(&gateway, "steady").await.unwrap();
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_for_a_cpu_parks_a_block_only_for_another_payer() {
+    async fn waiting_for_a_cpu_defers_a_block_only_for_another_payer() {
         let config = GatewayConfig { body_memory_bytes: 4 * BLOCK, ..GatewayConfig::default() };
         let (gateway, _) = gateway_with(config).await;
         let mut sink = begin(&gateway, "fast").await.unwrap();
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_parked_first_block_gets_slow_down_if_the_disks_stay_busy() {
+    async fn a_deferred_first_block_gets_slow_down_if_the_disks_stay_busy() {
         let config = GatewayConfig { body_memory_bytes: BLOCK, ..GatewayConfig::default() };
         let (gateway, _) = gateway_with(config).await;
         tokio::time::pause();

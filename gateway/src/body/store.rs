@@ -39,8 +39,8 @@ use crate::body::encryption::Encryptor;
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{BodySource, RequestBody, signed_hash};
 use crate::body::sink::{BodySink, SinkOptions};
-use crate::protocol::checksum::{DeclaredDigests, check_checksum};
 use crate::protocol::error::S3Error;
+use crate::protocol::object::checksum::{DeclaredDigests, check_checksum};
 
 /// Minimum size in bytes of a body whose quota is checked before its end. For a smaller one the
 /// additional call to OM takes as long as sending the body, and the commit checks the quota anyway.
@@ -112,9 +112,11 @@ pub(crate) async fn check_quota(
         OverwriteTarget::Key(key) => (Some(key), None),
         OverwriteTarget::Part(upload, part) => (None, Some((upload, part))),
     };
-    let session = &context.gateway.session;
-    let ask = |bucket: AuthorizedBucket| async move {
-        session.call(CheckQuota { bucket: bucket.reference, key: key.cloned(), bytes, part }).await
+    let ask = |bucket: AuthorizedBucket, attempt| async move {
+        context
+            .om(attempt)
+            .call(CheckQuota { bucket: bucket.reference, key: key.cloned(), bytes, part })
+            .await
     };
     context.with_bucket(ask).await
 }

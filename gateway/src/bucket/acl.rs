@@ -12,7 +12,7 @@ use crate::access::request::RequestContext;
 use crate::access::rules::ACL;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
-use crate::protocol::acl;
+use crate::protocol::object::acl;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XML_BYTES_MAX;
 

@@ -23,10 +23,10 @@ use crate::bucket::acl;
 use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::{ownership_controls, public_access_block};
 use crate::config::GatewayConfig;
-use crate::protocol::acl::{acl_conflicts_with_ownership, parse_ownership};
 use crate::protocol::error::{S3Error, clip};
+use crate::protocol::object::acl::{acl_conflicts_with_ownership, parse_ownership};
+use crate::protocol::object::tags::about_system_tag;
 use crate::protocol::response::{self, HandlerResult};
-use crate::protocol::tags::about_system_tag;
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
 /// The header with which HeadBucket asks for the bucket's usage. It costs a second call to OM.
@@ -73,15 +73,19 @@ pub(crate) async fn create_bucket(
     let (bucket_name, id) = (name.clone(), owner.id.clone());
     let asked = Instant::now();
     let outcome = detached(async move {
-        let create = |authority: Authority| {
+        let create = |authority: Authority, attempt| {
             let (name, owner, location, options) = (&name, &owner, &location, &options);
             let (context, actions) = (&task_context, &actions);
-            let session = &context.gateway.session;
             async move {
                 // A refusal is final only after OM has confirmed the caller's policies.
-                if let Err(refusal) = actions.iter().try_for_each(|one| context.authorize_own(*one))
+                if let Err(refusal) =
+                    actions.iter().try_for_each(|one| context.authorizer().authorize_own(*one))
                 {
-                    return match session.call(GetBucket { name: name.clone(), authority }).await {
+                    return match context
+                        .om(attempt)
+                        .call(GetBucket { name: name.clone(), authority })
+                        .await
+                    {
                         Err(stale @ CallError::Rejected(Rejection::StaleAccess { .. })) => {
                             Err(stale)
                         }
@@ -101,7 +105,7 @@ pub(crate) async fn create_bucket(
                     authority: authority.clone(),
                     options: options.clone(),
                 };
-                session.command(make).await.map(Ok)
+                context.om(attempt).command(make).await.map(Ok)
             }
         };
         task_context.with_authority(create).await
@@ -347,7 +351,11 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
     set("x-ferrozone-bytes", usage.used_bytes.saturating_sub(usage.hidden.noncurrent_bytes));
 
     let target = context.target()?;
-    if context.authorize_extra_action(Action::ListBucketVersions, target, &bucket, None).is_ok() {
+    if context
+        .authorizer()
+        .authorize_extra_action(Action::ListBucketVersions, target, &bucket, None)
+        .is_ok()
+    {
         set("x-ferrozone-noncurrent-bytes", usage.hidden.noncurrent_bytes);
         set("x-ferrozone-snapshot-bytes", usage.hidden.snapshot_bytes);
     }
@@ -358,18 +366,20 @@ pub(crate) async fn head_bucket(context: &Arc<RequestContext>, _: BodySource) ->
 pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let task_context = context.clone();
     detached(async move {
-        let delete = |bucket: AuthorizedBucket| {
+        let delete = |bucket: AuthorizedBucket, attempt| {
             let task_context = task_context.clone();
             async move {
                 let (action, target) = (Action::DeleteSnapshot, task_context.target()?);
-                let may_delete_snapshots =
-                    task_context.authorize_extra_action(action, target, &bucket, None).is_ok();
+                let may_delete_snapshots = task_context
+                    .authorizer()
+                    .authorize_extra_action(action, target, &bucket, None)
+                    .is_ok();
                 let make = |context| DeleteBucket {
                     context,
                     bucket: bucket.reference.clone(),
                     may_delete_snapshots,
                 };
-                match task_context.gateway.session.command(make).await {
+                match task_context.om(attempt).command(make).await {
                     Err(CallError::Rejected(Rejection::BucketNotEmpty)) => {
                         Err(not_empty(&bucket).into())
                     }

@@ -9,7 +9,7 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::bucket::basics::bucket_arn;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::{read_token, write_token};
+use crate::protocol::object::ids::{read_token, write_token};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
@@ -47,9 +47,9 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -
     let (mut is_truncated, mut refusal) = (false, None);
     while !is_elsewhere && buckets.len() < maximum {
         let max = PAGE.min((maximum - buckets.len()) as u32);
-        let list = |authority| {
+        let list = |authority, attempt| {
             let (owner, prefix, after) = (owner.id.clone(), prefix.clone(), after.clone());
-            context.gateway.session.call(ListBuckets { owner, prefix, after, max, authority })
+            context.om(attempt).call(ListBuckets { owner, prefix, after, max, authority })
         };
         let page = context.with_authority(list).await??;
         is_truncated = page.is_truncated;
@@ -58,12 +58,13 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: BodySource) -
         }
 
         // OM has just confirmed the caller's policies.
-        refusal = context.authorize_service().err();
-        if let Some(refusal) = refusal.as_ref().filter(|_| !context.sees_own_buckets()) {
+        refusal = context.authorizer().authorize_service().err();
+        if let Some(refusal) = refusal.as_ref().filter(|_| !context.authorizer().sees_own_buckets())
+        {
             return Err(refusal.clone());
         }
         for bucket in page.buckets {
-            if refusal.is_none() || context.may_use(&bucket.name) {
+            if refusal.is_none() || context.authorizer().may_use(&bucket.name) {
                 buckets.push(bucket);
             }
             tokio::task::consume_budget().await;

@@ -10,13 +10,13 @@ use wire::limits::LIST_ENTRIES_MAX;
 use wire::om::{KeyHead, KeyPage, ListItem, ListKeys, ObjectDetails};
 
 use crate::access::acl::ObjectOwners;
-use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::permission::{Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::bucket::minio::metadata;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::{read_token, write_token};
-use crate::protocol::listing::{ListingEncoding, name_parameter, resume_after};
+use crate::protocol::object::ids::{read_token, write_token};
+use crate::protocol::request::listing::{ListingEncoding, name_parameter, resume_after};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
@@ -82,6 +82,7 @@ impl ListingParameters {
 /// the next, because many clients take an empty page for the end.
 pub(super) async fn list_keys(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     parameters: &ListingParameters,
     after: &str,
@@ -95,7 +96,7 @@ pub(super) async fn list_keys(
             after,
             max: parameters.max,
         };
-        let page = context.gateway.session.call(request).await?;
+        let page = context.om(attempt).call(request).await?;
         context.witness(page.read_index);
 
         // Only the token of the second version can continue after a key that was not listed.
@@ -123,8 +124,8 @@ async fn page(
     }
 
     context
-        .with_bucket(|bucket| async move {
-            let mut page = list_keys(context, &bucket, parameters, after).await?;
+        .with_bucket(|bucket, attempt| async move {
+            let mut page = list_keys(context, attempt, &bucket, parameters, after).await?;
 
             let mut details = Vec::new();
             if parameters.has_metadata {
@@ -133,7 +134,7 @@ async fn page(
                     ListItem::Prefix(_) => None,
                 });
                 let entries = entries.collect();
-                details = metadata::find(context, &bucket, entries).await?;
+                details = metadata::find(context, attempt, &bucket, entries).await?;
                 page.is_truncated |= details.len() < page.items.len();
                 page.items.truncate(details.len());
             }

@@ -8,7 +8,7 @@ use wire::om::{ListUploads, UploadItem, UploadPage};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::protocol::error::S3Error;
-use crate::protocol::listing::{
+use crate::protocol::request::listing::{
     ListingEncoding, name_parameter, page_size, resume_after, write_upload,
 };
 use crate::protocol::response::{self, HandlerResult};
@@ -44,7 +44,7 @@ pub(crate) async fn list_multipart_uploads(
         // A marker inside a common prefix skips all its uploads.
         let upload_after = upload_after.filter(|_| key_after == key_marker);
         context
-            .with_bucket::<_, CallError, _>(|bucket| async move {
+            .with_bucket::<_, CallError, _>(|bucket, attempt| async move {
                 let request = ListUploads {
                     bucket: bucket.reference,
                     prefix: prefix.clone(),
@@ -53,7 +53,7 @@ pub(crate) async fn list_multipart_uploads(
                     upload_after,
                     max,
                 };
-                context.gateway.session.call(request).await
+                context.om(attempt).call(request).await
             })
             .await
             .map_err(|error| if error.code == "NoSuchUpload" { invalid_marker() } else { error })?

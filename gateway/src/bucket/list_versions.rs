@@ -18,8 +18,8 @@ use crate::bucket::list_objects::{
 };
 use crate::bucket::minio::metadata;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::{check_version_id, version_id, version_name};
-use crate::protocol::listing::{name_parameter, resume_after};
+use crate::protocol::object::ids::{check_version_id, version_id, version_name};
+use crate::protocol::request::listing::{name_parameter, resume_after};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
@@ -146,7 +146,7 @@ async fn page(
     }
 
     let after = resume_after(key_marker, &parameters.prefix, &parameters.delimiter);
-    let list = |bucket: AuthorizedBucket| async move {
+    let list = |bucket: AuthorizedBucket, attempt| async move {
         let version = version_name(version_marker, &bucket.info.settings)?;
         let request = ListVersions {
             bucket: bucket.reference.clone(),
@@ -158,8 +158,8 @@ async fn page(
             max: parameters.max,
         };
         let mut page = match bucket.info.settings.is_snapshot_link() {
-            true => as_versions(list_keys(context, &bucket, parameters, after).await?),
-            false => context.gateway.session.call(request).await?,
+            true => as_versions(list_keys(context, attempt, &bucket, parameters, after).await?),
+            false => context.om(attempt).call(request).await?,
         };
         context.witness(page.read_index);
         check_version_id(version_marker, &bucket.info.settings, "version-id-marker")?;
@@ -171,7 +171,7 @@ async fn page(
                 VersionItem::Marker { .. } | VersionItem::Prefix(_) => None,
             });
             let entries = entries.collect();
-            details = metadata::find(context, &bucket, entries).await?;
+            details = metadata::find(context, attempt, &bucket, entries).await?;
             page.is_truncated |= details.len() < page.items.len();
             page.items.truncate(details.len());
         }

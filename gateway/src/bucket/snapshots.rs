@@ -17,13 +17,13 @@ use wire::om::{
     SnapshotChange, SnapshotInfo, SnapshotName, SnapshotSchedule,
 };
 
-use crate::access::permission::{AccessResource, AttemptError, AuthorizedBucket};
+use crate::access::permission::{AccessResource, Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::BodySource;
 use crate::bucket::basics::check_new_name;
-use crate::protocol::arguments::{required_snapshot, snapshot_name};
 use crate::protocol::error::S3Error;
-use crate::protocol::listing::name_parameter;
+use crate::protocol::request::arguments::{required_snapshot, snapshot_name};
+use crate::protocol::request::listing::name_parameter;
 use crate::protocol::response::{self, HandlerResult, iso_date_ms};
 
 /// Maximum number of snapshots that the error about a full store names.
@@ -32,9 +32,11 @@ const NAMED_MAX: usize = 3;
 /// ListSnapshots.
 pub(crate) async fn list(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let _memory = context.reserve_listing(LIST_ENTRIES_MAX).await?;
-    let session = &context.gateway.session;
-    let list =
-        context.with_bucket(|it| session.call(ListSnapshots { bucket: it.reference })).await?;
+    let list = context
+        .with_bucket(|bucket, attempt| {
+            context.om(attempt).call(ListSnapshots { bucket: bucket.reference })
+        })
+        .await?;
     Ok(response::json(&json!({
         "snapshots": list.snapshots.iter().map(describe).collect::<Value>(),
         "schedule": list.schedule,
@@ -62,8 +64,8 @@ pub(crate) async fn diff(context: &Arc<RequestContext>, _: BodySource) -> Handle
     let max = arguments.max_keys.unwrap_or(LIST_ENTRIES_MAX);
     let _memory = context.reserve_listing(2 * max).await?;
 
-    let read = |bucket: AuthorizedBucket| {
-        context.gateway.session.call(DiffSnapshot {
+    let read = |bucket: AuthorizedBucket, attempt| {
+        context.om(attempt).call(DiffSnapshot {
             bucket: bucket.reference,
             to: to.clone(),
             prefix: arguments.prefix.clone().unwrap_or_default(),
@@ -132,10 +134,9 @@ async fn apply(context: &Arc<RequestContext>, change: SnapshotChange) -> Handler
     // This also renews the caller's policies, by which a new bucket may be refused.
     context.fresh_bucket().await?;
     let context = context.clone();
-    let taken =
-        detached(
-            async move { context.with_bucket(|bucket| send(&context, bucket, &change)).await },
-        );
+    let taken = detached(async move {
+        context.with_bucket(|bucket, attempt| send(&context, attempt, bucket, &change)).await
+    });
     Ok(match taken.await? {
         Some(snapshot) => response::json(&describe(&snapshot)),
         None => response::empty(StatusCode::NO_CONTENT),
@@ -144,13 +145,16 @@ async fn apply(context: &Arc<RequestContext>, change: SnapshotChange) -> Handler
 
 async fn send(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: AuthorizedBucket,
     change: &SnapshotChange,
 ) -> Result<Option<SnapshotInfo>, AttemptError> {
     let account = &bucket.info.owner.id;
     if let SnapshotChange::Link(_, name) | SnapshotChange::BeginClone { clone: name, .. } = change {
         check_new_name(context, name)?;
-        context.authorize_own_on(Action::CreateBucket, Some(AccessResource::of_bucket(name)))?;
+        context
+            .authorizer()
+            .authorize_own_on(Action::CreateBucket, Some(AccessResource::of_bucket(name)))?;
         if let Some(first) = context.gateway.config.reserver_of(name.as_str(), account) {
             return Err(S3Error::from(Rejection::BucketExists { owner: first.clone() }).into());
         }
@@ -161,7 +165,7 @@ async fn send(
         bucket: bucket.reference.clone(),
         change: change.clone(),
     };
-    match context.gateway.session.command(make).await {
+    match context.om(attempt).command(make).await {
         Err(CallError::Rejected(Rejection::BucketExists { owner })) if owner == *account => {
             let message =
                 "You already have a bucket with this name. A link or clone needs a new one.";
@@ -176,12 +180,19 @@ async fn send(
 pub(crate) async fn held_space(context: &RequestContext) -> Option<String> {
     let bucket = context.bucket().await.ok()?;
     bucket.info.settings.documents.contains(&HAS_SNAPSHOTS).then_some(())?;
-    let list = context.gateway.session.call(ListSnapshots { bucket: bucket.reference.clone() });
+    let list = context
+        .gateway
+        .om_outside_retry_loop()
+        .call(ListSnapshots { bucket: bucket.reference.clone() });
     let list = list.await.ok()?;
 
     let advice = " Deleting or replacing an object frees no space while snapshots hold it.";
     let subject = AccessResource::of_bucket(&bucket.info.name);
-    if context.authorize_extra_action(Action::ListSnapshots, subject, &bucket, None).is_err() {
+    if context
+        .authorizer()
+        .authorize_extra_action(Action::ListSnapshots, subject, &bucket, None)
+        .is_err()
+    {
         return Some(advice.to_owned());
     }
     let names: Vec<_> =

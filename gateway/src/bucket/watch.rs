@@ -16,7 +16,8 @@ use serde_bytes::ByteBuf;
 use serde_json::json;
 use wire::om::{Change, WatchChanges, WatchPage};
 
-use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::listener::check_expiry;
+use crate::access::permission::{Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::limits::budget::BudgetGrant;
@@ -26,17 +27,18 @@ use crate::protocol::response::{self, HandlerResult, iso_date_ms};
 /// How long a watch pauses after an empty page for which it has not waited at OM.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Waits for a turn to ask OM for changes without waiting there. One change can wake many
+/// Waits for a permit to ask OM for changes without waiting there. One change can wake many
 /// streams, so their number must not decide how many calls are open.
-pub(super) async fn poll_turn(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
-    let turn = context.gateway.polling_watches.reserve(&context.payer().ungrouped(), 1, 1).await;
-    turn.map_err(|_| S3Error::slow_down("too many watches are open"))
+pub(super) async fn poll_permit(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
+    let permit = context.gateway.polling_watches.reserve(&context.payer().ungrouped(), 1, 1).await;
+    permit.map_err(|_| S3Error::slow_down("too many watches are open"))
 }
 
 /// Reads the changes below a prefix from a cursor on. If `waits` is set and there are none, this
 /// takes a moment.
 pub(super) async fn read_changes(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     prefix: &str,
     from: Option<ByteBuf>,
@@ -46,23 +48,24 @@ pub(super) async fn read_changes(
     let watcher = identity.iam().map_or(&identity.account_id, |principal| &principal.id);
     let (gateway, waits) = (&context.gateway, waits && from.is_some());
 
-    // Thousands of watches must leave calls to OM for others. Those without a turn wait here.
-    let turn = waits.then(|| gateway.waiting_watches.try_reserve(&context.payer(), 1, 1)).flatten();
+    // Thousands of watches must leave calls to OM for others. Those without a permit wait here.
+    let permit =
+        waits.then(|| gateway.waiting_watches.try_reserve(&context.payer(), 1, 1)).flatten();
     let request = WatchChanges {
         bucket: bucket.reference.clone(),
         prefix: prefix.to_owned(),
         watcher: watcher.clone(),
         from,
-        is_immediate: turn.is_none(),
+        is_immediate: permit.is_none(),
     };
-    let polling = if waits && turn.is_none() { Some(poll_turn(context).await?) } else { None };
-    let page = gateway.session.call(request).await?;
+    let polling = if waits && permit.is_none() { Some(poll_permit(context).await?) } else { None };
+    let page = context.om(attempt).call(request).await?;
     drop(polling);
 
     if let WatchPage::Changes { changes, is_truncated: false, .. } = &page
         && changes.is_empty()
         && waits
-        && turn.is_none()
+        && permit.is_none()
     {
         tokio::time::sleep(POLL_PAUSE).await;
     }
@@ -72,7 +75,7 @@ pub(super) async fn read_changes(
 /// Answers with the changes from `cursor` on. Without a cursor it only answers with the present
 /// one.
 pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    // A watch makes OM keep a journal, which strangers must not cause.
+    // A watch makes OM keep a journal, which anonymous clients must not cause.
     context.user()?;
     if let Some(delimiter) = &context.arguments.delimiter {
         return Err(S3Error::invalid_argument(
@@ -89,15 +92,15 @@ pub(crate) async fn watch_changes(context: &Arc<RequestContext>, _: BodySource) 
     let from = &cursor.map(hex::decode).transpose().map_err(|_| wrong_cursor())?;
     let prefix = context.arguments.prefix.as_deref().unwrap_or("");
 
-    let read = |bucket: AuthorizedBucket| async move {
+    let read = |bucket: AuthorizedBucket, attempt| async move {
         if bucket.info.settings.versioning.is_some() {
-            context.authorize_prefix(Action::ListBucketVersions, prefix, &bucket)?;
+            context.authorizer().authorize_prefix(Action::ListBucketVersions, prefix, &bucket)?;
         }
-        read_changes(context, &bucket, prefix, from.clone().map(ByteBuf::from), true).await
+        read_changes(context, attempt, &bucket, prefix, from.clone().map(ByteBuf::from), true).await
     };
     let page = context.with_bucket(read).await?;
     // The credentials may have ended during the wait.
-    context.check_expiry()?;
+    check_expiry(context)?;
 
     let (changes, next, is_truncated) = match page {
         WatchPage::Changes { changes, next, is_truncated } => (changes, next, is_truncated),

@@ -15,11 +15,11 @@ use wire::ids::WriteId;
 use wire::names::{BucketName, KeyName};
 use wire::om::{BucketInfo, BucketRef, GetUpload, ListVersions, LookupKey, Rejection, VersionItem};
 
-use crate::access::permission::AuthorizedBucket;
+use crate::access::permission::{Attempt, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::drop_in::is_own_client;
-use crate::protocol::arguments::{Argument, SNAPSHOT_NAME};
 use crate::protocol::error::S3Error;
+use crate::protocol::request::arguments::{Argument, SNAPSHOT_NAME};
 
 /// Maximum number of attempts if the bucket's configuration keeps changing.
 const ATTEMPTS_MAX: usize = 4;
@@ -77,8 +77,8 @@ pub(crate) async fn resolve_list(
         return Ok(());
     }
 
-    let list = |bucket: AuthorizedBucket| async move {
-        Ok(first_version(context, bucket.reference, "/").await?)
+    let list = |bucket: AuthorizedBucket, attempt| async move {
+        Ok(first_version(context, attempt, bucket.reference, "/").await?)
     };
     let has_literal_keys = context.with_early_permission(list).await?.is_some();
     for key in keys {
@@ -113,7 +113,7 @@ async fn find_trimmed(
 ) -> Result<Option<KeyName>, S3Error> {
     let Some(trimmed) = trimmed(context, key) else { return Ok(None) };
 
-    let _turn = context.lookup_turn().await?;
+    let _permit = context.lookup_permit().await?;
     let mut cached = context.gateway.buckets.cached(bucket);
     for _ in 0..ATTEMPTS_MAX {
         let info = match cached.take() {
@@ -123,7 +123,9 @@ async fn find_trimmed(
                 info => info?,
             },
         };
-        let look_up = |authority| is_in_use(context, &info, info.reference(authority), key, upload);
+        let look_up = |authority, attempt| {
+            is_in_use(context, attempt, &info, info.reference(authority), key, upload)
+        };
         match context.with_authority(look_up).await? {
             Ok(is_in_use) => return Ok((!is_in_use).then_some(trimmed)),
             Err(CallError::Rejected(Rejection::StaleBucket(_) | Rejection::NoSuchBucket)) => {}
@@ -136,12 +138,13 @@ async fn find_trimmed(
 /// Returns whether a key has an object, a version, a delete marker or this upload.
 async fn is_in_use(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     info: &BucketInfo,
     reference: BucketRef,
     key: &KeyName,
     upload: Option<WriteId>,
 ) -> Result<bool, CallError> {
-    let (session, bucket) = (&context.gateway.session, || reference.clone());
+    let (session, bucket) = (context.om(attempt), || reference.clone());
 
     if let Some(upload) = upload {
         match session.call(GetUpload { bucket: bucket(), key: key.clone(), upload }).await {
@@ -160,12 +163,13 @@ async fn is_in_use(
     if info.settings.versioning.is_none() || info.source.is_some() {
         return Ok(false);
     }
-    Ok(first_version(context, reference, key.as_str()).await?.as_ref() == Some(key))
+    Ok(first_version(context, attempt, reference, key.as_str()).await?.as_ref() == Some(key))
 }
 
 /// Returns the first key with this prefix that has a version or a delete marker.
 async fn first_version(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: BucketRef,
     prefix: &str,
 ) -> Result<Option<KeyName>, CallError> {
@@ -177,7 +181,7 @@ async fn first_version(
         version_after: None,
         max: 1,
     };
-    Ok(match context.gateway.session.call(request).await?.items.pop() {
+    Ok(match context.om(attempt).call(request).await?.items.pop() {
         Some(VersionItem::Object { key, .. } | VersionItem::Marker { key, .. }) => Some(key),
         Some(VersionItem::Prefix(_)) | None => None,
     })

@@ -29,8 +29,8 @@ use wire::checksum::{Checksum, ChecksumAlgorithm};
 
 use crate::access::request::RequestContext;
 use crate::config::GatewayConfig;
-use crate::protocol::copy_source::COPY_SOURCE_HEADER;
-use crate::protocol::headers::HeaderText;
+use crate::protocol::object::headers::HeaderText;
+use crate::protocol::request::copy_source::COPY_SOURCE_HEADER;
 
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 

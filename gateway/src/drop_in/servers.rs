@@ -20,7 +20,7 @@ pub(crate) async fn health_status(context: &RequestContext) -> Result<StatusCode
         return Ok(StatusCode::OK);
     };
 
-    let _turn = context.lookup_turn().await?;
+    let _permit = context.lookup_permit().await?;
     let mut datanodes = mode.datanodes.list().await?;
     datanodes.retain(|datanode| datanode.operational != OperationalInfo::Decommissioned);
 

@@ -17,7 +17,7 @@ use wire::scm::space_shares;
 use crate::access::request::RequestContext;
 use crate::config::MinioMode;
 use crate::protocol::error::S3Error;
-use crate::protocol::range::ByteRange;
+use crate::protocol::request::range::ByteRange;
 use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response, set};
 use crate::protocol::xml::XmlWriter;
 
@@ -62,11 +62,11 @@ fn system_info() -> Bytes {
 
 /// Returns the bucket's size and how much more fits, in bytes before replication.
 async fn capacity_info(context: &RequestContext, mode: &MinioMode) -> Result<Bytes, S3Error> {
-    let _turn = context.lookup_turn().await?;
+    let _permit = context.lookup_permit().await?;
     let gateway = &context.gateway;
     let bucket = gateway.fetch_bucket_info(context.bucket_name()?).await?;
     let usage = gateway.bucket_usage(&bucket.name).await?;
-    let coding = gateway.session.call(GetWriteCoding {}).await?;
+    let coding = gateway.om_outside_retry_loop().call(GetWriteCoding {}).await?;
 
     let mut datanodes = mode.datanodes.list().await?;
     datanodes.retain(|datanode| {

@@ -84,7 +84,7 @@ impl<'a> IdentityCall<'a> {
     }
 
     pub(super) async fn om<C: OmCall>(&self, request: C) -> Result<C::Reply, CallError> {
-        self.context.gateway.session.call(request).await
+        self.context.gateway.om_outside_retry_loop().call(request).await
     }
 
     /// Notes for the logs what the call is about. The first ARN counts.

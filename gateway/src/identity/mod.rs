@@ -40,8 +40,8 @@ use crate::access::permission::AttemptError;
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::limits::budget::UNCHARGED_BYTES;
-use crate::protocol::checksum::sha256;
 use crate::protocol::error::S3Error;
+use crate::protocol::object::checksum::sha256;
 use crate::protocol::response::HandlerResult;
 
 /// Maximum size of a form in bytes. The largest policy fits, even if all its bytes are escaped.
@@ -71,9 +71,9 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
     let caller = authenticate_form(context, service, &digest).await?;
     let form = form?;
 
-    // From here on the caller's account pays, and not all strangers.
+    // From here on the caller's account pays, and not all anonymous clients.
     let (gateway, payer) = (&context.gateway, context.connection.payer(&caller, ""));
-    let (mut caller, mut _memory, mut _turn) = (Some(caller), None, None);
+    let (mut caller, mut _memory, mut _permit) = (Some(caller), None, None);
     if !payer.is_anonymous() {
         if body.len() > UNCHARGED_BYTES {
             let grant = gateway.document_memory.try_reserve(&payer, body.len(), body.len());
@@ -92,11 +92,11 @@ async fn perform(context: &Arc<RequestContext>, source: BodySource) -> HandlerRe
             pacer.admit().await?;
         }
 
-        _turn = gateway.identity_calls.try_reserve(&payer, 1, 1);
-        if _turn.is_none() {
+        _permit = gateway.identity_calls.try_reserve(&payer, 1, 1);
+        if _permit.is_none() {
             caller = None;
             let turn = gateway.identity_calls.reserve(&payer, 1, 1).await;
-            _turn = Some(
+            _permit = Some(
                 turn.map_err(|_| S3Error::slow_down("too many IAM and STS requests are queued"))?,
             );
         }

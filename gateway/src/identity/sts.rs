@@ -191,8 +191,8 @@ async fn verify_web_token(call: &IdentityCall<'_>, account: &str) -> Outcome<(En
     let name = provider_name(&issuer).unwrap_or("").to_owned();
     let request = GetEntity { account: account.to_owned(), kind: EntityKind::Provider, name };
     let is_issuer = |url: &str| url.trim_end_matches('/') == issuer.trim_end_matches('/');
-    // Strangers must not fill the queue of the account's reads.
-    let turn = call.context.gateway.keys.turn_for(account).await.map_err(S3Error::from)?;
+    // Anonymous clients must not fill the queue of the account's reads.
+    let turn = call.context.gateway.keys.permit_for(account).await.map_err(S3Error::from)?;
     let provider = call.om(request).await?.filter(|provider| is_issuer(&provider.url));
     drop(turn);
     let provider = provider.ok_or_else(|| {

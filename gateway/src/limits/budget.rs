@@ -4,9 +4,9 @@
 //! A user may hold up to three times as much as stays free. So one user can take three quarters,
 //! two users can take six sevenths together, and the next user always finds some. A user at the
 //! limit waits until one of their own requests ends. The links of a user count as another user, and
-//! all strangers count as one who may hold twice as much as stays free (see `payer`). In these
-//! accounts, what a request's own group holds counts double. So one link or address reaches its
-//! limit while others of the account are still served.
+//! all anonymous clients count as one who may hold twice as much as stays free (see `payer`). In
+//! these accounts, what a request's own group holds counts double. So one link or address reaches
+//! its limit while others of the account are still served.
 //!
 //! A request names two amounts. It gets the `preferred` one, which makes it fast, while there is
 //! plenty. Otherwise it gets the `minimum` one, which it cannot do without.
@@ -31,7 +31,7 @@ use crate::protocol::error::S3Error;
 pub(crate) const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// An account may hold this many thirds of what stays free ...
 const MINIMUM_PARTS: usize = 9;
-/// ... and that of strangers this many ...
+/// ... and that of anonymous clients this many ...
 const ANONYMOUS_PARTS: usize = 6;
 /// ... but each gets preferred amounts only up to this many thirds.
 const PREFERRED_PARTS: usize = 1;

@@ -5,7 +5,8 @@
 //! then on it is never closed for others. A payer who has no share left gets SlowDown instead.
 //!
 //! A trusted proxy's connections are never in the pending list, because the next request on them
-//! may be anybody's. Each is charged to the payer of its latest request, who may be a stranger.
+//! may be anybody's. Each is charged to the payer of its latest request, who may be an anonymous
+//! client.
 //!
 //! Not here: accepting connections (`server`).
 

@@ -1,12 +1,12 @@
 //! Who is charged for the connections and the memory that a request uses.
 //!
 //! Each user has an account. The presigned links and forms of a user have a second one, because the
-//! signer does not control those who hold them. All strangers share one account, because addresses
-//! are cheap.
+//! signer does not control those who hold them. All anonymous clients share one account, because
+//! addresses are cheap.
 //!
 //! Many people share the last two kinds of account, so these are divided into groups: by the path
-//! of a link, and by the network of a stranger or of the sender of a form. One group cannot use up
-//! its account.
+//! of a link, and by the network of an anonymous client or of the sender of a form. One group
+//! cannot use up its account.
 //!
 //! Not here: how much an account or a group may hold (`budget`).
 
@@ -24,7 +24,7 @@ const GROUPS: u64 = 64;
 /// Who is charged for a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Payer {
-    /// The id of the user who signed the request. Empty for strangers.
+    /// The id of the user who signed the request. Empty for anonymous clients.
     pub(crate) user: Arc<str>,
     /// The group of a link, form or stranger. None if the user sent the request.
     pub(crate) group: Option<u8>,

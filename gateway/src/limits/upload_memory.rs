@@ -140,12 +140,12 @@ impl UploadMemory {
     /// Waits for the memory of a block with its parity, before the block is read.
     pub(crate) async fn reserve(&self, payer: &Payer, bytes: usize) -> BlockMemory {
         if bytes <= SHORT_BYTES_MAX {
-            return self.reserve_for_parked(payer, bytes).await;
+            return self.reserve_for_deferred(payer, bytes).await;
         }
         let _waiting = self.unread.enter();
         let unread = self.long.turn_of((payer.account(), Queue::Unread(payer.group)));
         let _turn = unread.lock().await;
-        self.reserve_for_parked(payer, bytes).await
+        self.reserve_for_deferred(payer, bytes).await
     }
 
     /// Like [`Self::reserve`] for the first block of a body. A short one needs no admission.
@@ -173,14 +173,14 @@ impl UploadMemory {
             }
         };
 
-        let memory = self.reserve_for_parked(payer, bytes).await;
+        let memory = self.reserve_for_deferred(payer, bytes).await;
         let expires_at = Instant::now() + blocks.usage.lock().current_drain_time() / 2;
         (memory, Some(Admission { _permit, expires_at }))
     }
 
     /// Like [`Self::reserve`] for a block that has arrived. It passes the unread ones of its group.
-    /// Otherwise ever more would be read and parked, and wait until their clients give up.
-    pub(crate) async fn reserve_for_parked(&self, payer: &Payer, bytes: usize) -> BlockMemory {
+    /// Otherwise ever more would be read and deferred, and wait until their clients give up.
+    pub(crate) async fn reserve_for_deferred(&self, payer: &Payer, bytes: usize) -> BlockMemory {
         if bytes <= SHORT_BYTES_MAX {
             return BlockMemory::Short { _grant: self.short.wait_for(payer, bytes, bytes).await };
         }
@@ -382,7 +382,7 @@ mod tests {
         let order = Mutex::new(Vec::new());
         let write = async |has_arrived| {
             let _grant = match has_arrived {
-                true => memory.reserve_for_parked(&payer, BLOCK).await,
+                true => memory.reserve_for_deferred(&payer, BLOCK).await,
                 false => memory.reserve(&payer, BLOCK).await,
             };
             order.lock().push(has_arrived);

@@ -1,11 +1,11 @@
 //! Remembers what the gateway has done lately, for operators.
 //!
 //! * Numbers of the last hour and day, in periods. They need at most 800 KiB.
-//! * The latest requests of users, and those of strangers. Each of these two buffers, and of the
-//!   two below, needs at most 2.5 MiB.
+//! * The latest requests of users, and those of anonymous clients. Each of these two buffers, and
+//!   of the two below, needs at most 2.5 MiB.
 //! * The latest refused requests, so that operators can ask for the reason by the request id that
 //!   the client got. These stay longer, because they have buffers of their own: again one for users
-//!   and one for strangers, who can send any number of requests.
+//!   and one for anonymous clients, who can send any number of requests.
 //!
 //! The metrics cannot answer this: they keep only sums since the start, for a program that reads
 //! them again and again.
@@ -208,7 +208,7 @@ pub(crate) struct ActivityLog {
     /// Requests remembered so far. Several may be answered in the same millisecond.
     count: AtomicU64,
     of_users: Mutex<RecentRequests>,
-    /// Strangers can send any number of requests, and must not hide those of users.
+    /// Anonymous clients can send any number of requests, and must not hide those of users.
     of_anonymous: Mutex<RecentRequests>,
     refused_users: Mutex<RecentRequests>,
     refused_anonymous: Mutex<RecentRequests>,

@@ -27,9 +27,9 @@ use wire::om::BucketInfo;
 use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::payer::Payer;
 use crate::metrics;
+use crate::protocol::bucket_config::logging::{self, LoggingConfig};
 use crate::protocol::error::S3Error;
 use crate::protocol::log_record::BucketLogRecord;
-use crate::protocol::logging::{self, LoggingConfig};
 use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;

@@ -25,10 +25,10 @@ use crate::access::request::{RequestContext, detached};
 use crate::body::store::StoredBody;
 use crate::object::encryption::{check_default, check_not_blocked};
 use crate::object::expiration::of_object;
-use crate::protocol::acl::NewAcl;
-use crate::protocol::checksum::response_checksum;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::version_id;
+use crate::protocol::object::acl::NewAcl;
+use crate::protocol::object::checksum::response_checksum;
+use crate::protocol::object::ids::version_id;
 
 /// Everything about a new key except its bytes.
 pub(crate) struct NewKey {
@@ -76,9 +76,9 @@ pub(crate) async fn commit_object(
     let context = context.clone();
     detached(async move {
         wire::failpoint::hit("gateway_before_commit_key");
-        let (key, session) = (context.key()?, &context.gateway.session);
+        let key = context.key()?;
         let (context_ref, body_ref, new) = (&context, &body, &new);
-        let work = |bucket: AuthorizedBucket| async move {
+        let work = |bucket: AuthorizedBucket, attempt| async move {
             check_default(&bucket, new.attributes.encryption.is_some())?;
             check_not_blocked(context_ref, &bucket, new.attributes.encryption.as_ref()).await?;
             let NewObjectAccess { owner, acl } =
@@ -105,8 +105,8 @@ pub(crate) async fn commit_object(
             };
 
             let started_at = Instant::now();
-            let committed = session.command(make).await?;
-            context_ref.gateway.buckets.confirm(&bucket, started_at);
+            let committed = context_ref.om(attempt).command(make).await?;
+            context_ref.gateway.buckets.confirm(&bucket.info, started_at);
             let version_id = new_version_id(&bucket.info, &committed);
             Ok::<_, AttemptError>((committed, version_id, bucket.info))
         };

@@ -22,7 +22,7 @@ use wire::om::{
     KeySettings, LookupKey, Rejection, Retention, StorageClass, VersionName,
 };
 
-use crate::access::permission::{AccessResource, AttemptError, AuthorizedBucket};
+use crate::access::permission::{AccessResource, Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{BodySource, refuse_body};
@@ -34,16 +34,18 @@ use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::get::{shown_checksum, whole_checksum};
 use crate::object::put::{check_before_body, refuse_parameters};
 use crate::object::version::VERSION_ID;
-use crate::protocol::acl::NewAcl;
-use crate::protocol::checksum::{self, parse_algorithm};
-use crate::protocol::copy_source::{COPY_SOURCE_HEADER, CopySource};
-use crate::protocol::encryption::{CustomerKeyRole, RequestedEncryption, show as show_encryption};
 use crate::protocol::error::S3Error;
-use crate::protocol::headers;
-use crate::protocol::ids::{check_version_id, version_id, version_name};
-use crate::protocol::read_conditions::{COPY_SOURCE, PreconditionResult};
+use crate::protocol::object::acl::NewAcl;
+use crate::protocol::object::checksum::{self, parse_algorithm};
+use crate::protocol::object::encryption::{
+    CustomerKeyRole, RequestedEncryption, show as show_encryption,
+};
+use crate::protocol::object::headers;
+use crate::protocol::object::ids::{check_version_id, version_id, version_name};
+use crate::protocol::object::tags::Tag;
+use crate::protocol::request::copy_source::{COPY_SOURCE_HEADER, CopySource};
+use crate::protocol::request::read_conditions::{COPY_SOURCE, PreconditionResult};
 use crate::protocol::response::{self, HandlerResult};
-use crate::protocol::tags::Tag;
 use crate::protocol::xml::XmlWriter;
 
 /// Maximum number of attempts. A copy starts again if its source was overwritten meanwhile.
@@ -135,9 +137,14 @@ fn authorize_tags(
     };
 
     let (retention, legal_hold) = (parameters.retention, parameters.legal_hold);
-    context.resolve_settings(KeySettings { tags: tags.clone(), retention, legal_hold, acl: None });
+    context.resolved.set_settings(KeySettings {
+        tags: tags.clone(),
+        retention,
+        legal_hold,
+        acl: None,
+    });
     if are_copied {
-        context.authorize_extra_action(
+        context.authorizer().authorize_extra_action(
             Action::GetObjectTagging,
             source.subject(),
             bucket,
@@ -171,15 +178,16 @@ impl CopySource {
     async fn look_up(
         &self,
         context: &RequestContext,
+        attempt: Attempt<'_>,
         bucket: &AuthorizedBucket,
         layout_from: Option<u64>,
     ) -> Result<KeyFound, AttemptError> {
         let version = version_name(self.version(), &bucket.info.settings)?;
         let (reference, key) = (bucket.reference.clone(), self.key.clone());
         let request = LookupKey { bucket: reference, key, layout_from, version };
-        let found = context.gateway.session.call(request).await;
+        let found = context.om(attempt).call(request).await;
         let found = found.map_err(|error| self.refusal(bucket, error))?;
-        context.authorize_found_object(self.subject(), bucket, &found.info)?;
+        context.authorizer().authorize_found_object(self.subject(), bucket, &found.info)?;
         Ok(found)
     }
 
@@ -188,14 +196,20 @@ impl CopySource {
     pub(super) async fn look_up_stored(
         &self,
         context: &RequestContext,
+        attempt: Attempt<'_>,
         bucket: &AuthorizedBucket,
     ) -> Result<KeyInfo, AttemptError> {
-        let info = self.look_up(context, bucket, None).await?.info;
+        let info = self.look_up(context, attempt, bucket, None).await?.info;
         context.update_log_fields(|log| log.size = Some(info.head.size));
-        context.resolve_stored(&info)?;
+        context.resolved.set_stored(&info)?;
         if !info.settings.tags.is_empty() {
             let action = Action::GetObjectTagging;
-            context.authorize_extra_action(action, self.subject(), bucket, Some(&info))?;
+            context.authorizer().authorize_extra_action(
+                action,
+                self.subject(),
+                bucket,
+                Some(&info),
+            )?;
         }
         Ok(*info)
     }
@@ -232,13 +246,13 @@ pub(crate) async fn read_source(
     source: &CopySource,
     layout_from: Option<u64>,
 ) -> Result<(AuthorizedBucket, KeyFound), S3Error> {
-    let look_up = |bucket: AuthorizedBucket| async move {
-        source.look_up(context, &bucket, layout_from).await.map(|found| (bucket, found))
+    let look_up = |bucket: AuthorizedBucket, attempt| async move {
+        source.look_up(context, attempt, &bucket, layout_from).await.map(|found| (bucket, found))
     };
 
     let found = context.with_object_of(source.subject(), look_up).await;
     let (bucket, found) = found?;
-    context.resolve_source_bucket(&bucket.info);
+    context.resolved.set_source_bucket(&bucket.info);
 
     let head = &found.info.head;
     context.update_log_fields(|log| log.size = Some(head.size));
@@ -469,13 +483,13 @@ async fn share(
     let task_context = context.clone();
     let (committed, version_id, bucket) = detached(async move {
         let context = task_context;
-        let (key, session) = (context.key()?, &context.gateway.session);
+        let key = context.key()?;
         let (source, attributes, new_checksum, context_ref, tags, acl) =
             (&source, &attributes, &new_checksum, &context, &tags, &acl);
-        let from = |source_bucket: AuthorizedBucket| async move {
+        let from = |source_bucket: AuthorizedBucket, _| async move {
             let version = version_name(source.version.as_deref(), &source_bucket.info.settings)?;
             let source_ref = &source_bucket.reference;
-            let to = |bucket: AuthorizedBucket| async move {
+            let to = |bucket: AuthorizedBucket, attempt| async move {
                 encryption::check_default(&bucket, is_settled)?;
                 let new_encryption = attributes.as_ref().and_then(|it| it.encryption.as_ref());
                 encryption::check_not_blocked(context_ref, &bucket, new_encryption).await?;
@@ -502,7 +516,7 @@ async fn share(
                     },
                 };
 
-                let committed = session.command(make).await?;
+                let committed = context_ref.om(attempt).command(make).await?;
                 let version_id = new_version_id(&bucket.info, &committed);
                 Ok::<_, AttemptError>((committed, version_id, bucket.info))
             };

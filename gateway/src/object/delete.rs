@@ -14,16 +14,18 @@ use wire::names::KeyName;
 use wire::om::{DeleteKeys, DeletedVersion, KeysDeleted, Rejection, WriteCondition};
 
 use crate::access::documents::LOGGING;
-use crate::access::permission::{AttemptError, AuthorizedBucket, AuthorizedObject};
+use crate::access::permission::{
+    Attempt, AttemptError, AuthorizedBucket, AuthorizedObject, authorize_keys,
+};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_reserving_response};
 use crate::drop_in;
 use crate::logs::bucket_log::DeletedKey;
 use crate::object::version::{self, VERSION_ID};
-use crate::protocol::checksum::DeclaredDigests;
-use crate::protocol::conditions::{NEVER, if_match};
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::{check_version_id, version_id, version_name};
+use crate::protocol::object::checksum::DeclaredDigests;
+use crate::protocol::object::ids::{check_version_id, version_id, version_name};
+use crate::protocol::request::conditions::{NEVER, if_match};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{
     self, DELETE_XML_BYTES_MAX, ELEMENTS_PER_ENTRY_MAX, XmlElement, XmlWriter,
@@ -33,7 +35,7 @@ use crate::protocol::xml::{
 pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let (task_context, key) = (context.clone(), context.key()?.clone());
     let (bucket, version, deleted) = detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, key) = (&task_context, &key);
             async move {
                 let name = version::named(task_context, &bucket)?;
@@ -44,7 +46,7 @@ pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: BodySource) 
                 let keys =
                     vec![(key.clone(), unchanged(&task_context.arguments.condition, judged))];
 
-                let deleted = delete(task_context, &bucket, keys, vec![version]).await?;
+                let deleted = delete(task_context, attempt, &bucket, keys, vec![version]).await?;
                 if let [Err(changed @ Rejection::ObjectChanged)] = deleted.outcomes.as_slice() {
                     return Err(CallError::Rejected(changed.clone()).into());
                 }
@@ -86,6 +88,7 @@ fn unchanged(condition: &WriteCondition, judged: Option<AuthorizedObject>) -> Wr
 /// Deletes keys or versions with one command.
 async fn delete(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     keys: Vec<(KeyName, WriteCondition)>,
     mut versions: Vec<Option<DeletedVersion>>,
@@ -101,7 +104,7 @@ async fn delete(
         versions: versions.clone(),
         modified_ms,
     };
-    context.gateway.session.command(make).await
+    context.om(attempt).command(make).await
 }
 
 /// An object that the request lists.
@@ -144,7 +147,7 @@ pub(crate) async fn delete_objects(
     let has_own_policies = context.caller.identity().is_some_and(|user| user.iam().is_some());
     if !has_own_policies && bucket.rules.policy.is_none() && !bucket.rules.has_acls() {
         let (_, verdicts) =
-            context.authorize_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
+            authorize_keys(context, bucket, &[("any", None, &WriteCondition::None)]).await?;
         verdicts.into_iter().collect::<Result<Vec<_>, S3Error>>()?;
     }
 
@@ -261,7 +264,9 @@ async fn delete_chunk(
         let mut done = Vec::with_capacity(objects.len());
         while done.len() < objects.len() {
             let rest = &objects[done.len()..];
-            let command = |bucket: AuthorizedBucket| delete_permitted(&task_context, bucket, rest);
+            let command = |bucket: AuthorizedBucket, attempt| {
+                delete_permitted(&task_context, attempt, bucket, rest)
+            };
             match task_context.with_bucket(command).await {
                 Ok(outcomes) => done.extend(outcomes),
                 Err(refusal) if refusal.code == "NoSuchBucket" => return Err(refusal),
@@ -279,6 +284,7 @@ async fn delete_chunk(
 /// Deletes as many of the first objects as one command may, and returns their outcomes.
 async fn delete_permitted(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: AuthorizedBucket,
     objects: &[((KeyName, WriteCondition), Option<String>)],
 ) -> Result<Vec<DeleteEntryResult>, AttemptError> {
@@ -286,7 +292,7 @@ async fn delete_permitted(
         .iter()
         .map(|((key, condition), version)| (key.as_str(), version.as_deref(), condition))
         .collect();
-    let (bucket, verdicts) = context.authorize_keys(bucket, &names).await?;
+    let (bucket, verdicts) = authorize_keys(context, bucket, &names).await?;
     // The bucket may have got versioning or snapshots since the request began.
     let objects = &objects[..objects.len().min(bucket.info.settings.keys_per_command())];
 
@@ -327,7 +333,7 @@ async fn delete_permitted(
         }
     }
 
-    let deleted = delete(context, &bucket, keys, versions).await?;
+    let deleted = delete(context, attempt, &bucket, keys, versions).await?;
     context.witness(deleted.index);
 
     // OM returns outcomes only for the entries that were sent, in the same order.

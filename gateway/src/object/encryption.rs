@@ -12,11 +12,11 @@ use crate::access::documents::ENCRYPTION;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::encryption::{open_data_key, seal_data_key};
-use crate::protocol::encryption::{
+use crate::protocol::error::S3Error;
+use crate::protocol::object::encryption::{
     BucketEncryption, CustomerKey, CustomerKeyRole, RequestedEncryption, customer_key, is_named,
     lacks_key_md5, refuse_method,
 };
-use crate::protocol::error::S3Error;
 
 /// Returns how a new object is to be encrypted: as the request says, or else as its bucket does.
 pub(crate) async fn for_new_object(
@@ -34,7 +34,7 @@ pub(crate) async fn for_new_object(
     if !bucket.info.settings.documents.contains(&ENCRYPTION) {
         return Ok(None);
     }
-    let read = |bucket: AuthorizedBucket| async move {
+    let read = |bucket: AuthorizedBucket, _| async move {
         context.gateway.document(&bucket.info, &ENCRYPTION).await
     };
     let Some(document) = context.with_bucket::<_, CallError, _>(read).await? else {
@@ -46,7 +46,7 @@ pub(crate) async fn for_new_object(
 /// Rejects an upload with SSE-C before its body is read, if the bucket blocks that.
 async fn check_customer_keys_allowed(context: &RequestContext) -> Result<(), S3Error> {
     let check = || {
-        let refuse = |bucket| async move { refuse_customer_keys(context, &bucket).await };
+        let refuse = |bucket, _| async move { refuse_customer_keys(context, &bucket).await };
         Box::pin(context.with_early_permission(refuse))
     };
     if check().await.is_ok() {

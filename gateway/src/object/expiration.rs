@@ -7,7 +7,7 @@ use wire::names::KeyName;
 use wire::om::BucketInfo;
 
 use crate::access::gateway::Gateway;
-use crate::protocol::lifecycle;
+use crate::protocol::bucket_config::lifecycle;
 
 /// The header.
 pub(crate) const EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");

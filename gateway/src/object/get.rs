@@ -25,7 +25,7 @@ use wire::om::{
 };
 
 use crate::access::authentication::Caller;
-use crate::access::permission::AuthorizedBucket;
+use crate::access::permission::{Attempt, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::BodySource;
@@ -34,18 +34,16 @@ use crate::object::download;
 use crate::object::encryption::{self, check_reader};
 use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::version::{self, IfDeleted};
-use crate::protocol::checksum;
-use crate::protocol::encryption::{CustomerKeyRole, show as show_encryption};
 use crate::protocol::error::S3Error;
-use crate::protocol::headers::{
+use crate::protocol::object::encryption::{CustomerKeyRole, show as show_encryption};
+use crate::protocol::object::headers::{
     HeaderText, WEBSITE_REDIRECT, metadata_header, override_header, stored_header_value,
 };
-use crate::protocol::ids::part_number;
-use crate::protocol::lock;
-use crate::protocol::range::ByteRange;
-use crate::protocol::read_conditions::{PreconditionResult, READ};
-use crate::protocol::response::HandlerResult;
-use crate::protocol::response::{self, Response, set};
+use crate::protocol::object::ids::part_number;
+use crate::protocol::object::{checksum, lock};
+use crate::protocol::request::range::ByteRange;
+use crate::protocol::request::read_conditions::{PreconditionResult, READ};
+use crate::protocol::response::{self, HandlerResult, Response, set};
 use crate::protocol::xml::XmlWriter;
 
 /// The content type of an object that was stored without one, as on S3.
@@ -250,14 +248,13 @@ async fn look_up(
     layout_from: Option<u64>,
 ) -> Result<(AuthorizedBucket, KeyFound), S3Error> {
     let (key, subject) = (context.key()?, context.target()?);
-    let session = &context.gateway.session;
-    let look_up = |bucket: AuthorizedBucket| async move {
+    let look_up = |bucket: AuthorizedBucket, attempt| async move {
         let version = version::named(context, &bucket)?;
         let request =
             LookupKey { bucket: bucket.reference.clone(), key: key.clone(), layout_from, version };
-        match session.call(request).await {
+        match context.om(attempt).call(request).await {
             Ok(found) => {
-                context.authorize_found_object(subject, &bucket, &found.info)?;
+                context.authorizer().authorize_found_object(subject, &bucket, &found.info)?;
                 Ok(Some((bucket, found)))
             }
             Err(error)
@@ -265,14 +262,14 @@ async fn look_up(
                     && is_no_such_key(&error)
                     && context.gateway.config.witness =>
             {
-                Box::pin(witness_absence(context, &bucket, key)).await?;
+                Box::pin(witness_absence(context, attempt, &bucket, key)).await?;
                 Ok(None)
             }
             Err(error) => Err(version::refusal(context, &bucket, error, IfDeleted::NotFound)),
         }
     };
 
-    let _turn = context.lookup_turn().await?;
+    let _permit = context.lookup_permit().await?;
     for _ in 0..LOOK_UPS_MAX {
         let outcome = context.with_object_of(subject, look_up).await;
         if let Some((bucket, found)) =
@@ -291,13 +288,14 @@ async fn look_up(
 /// does, so this lists the keys that begin with the name. Succeeds if the key exists by now.
 async fn witness_absence(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     key: &KeyName,
 ) -> Result<(), CallError> {
     let (prefix, nothing) = (key.as_str().to_owned(), String::new);
     let bucket = bucket.reference.clone();
     let request = ListKeys { bucket, prefix, delimiter: nothing(), after: nothing(), max: 1 };
-    let page = context.gateway.session.call(request).await?;
+    let page = context.om(attempt).call(request).await?;
 
     match page.items.first() {
         Some(ListItem::Key(first, _)) if first == key => Ok(()),
@@ -486,7 +484,7 @@ fn describe(
     version::set_version_id(headers, &bucket.info, info.head.name());
 
     let KeySettings { tags, retention, legal_hold, .. } = &info.settings;
-    let may_learn = |action| context.may_learn(action, bucket, info);
+    let may_learn = |action| context.authorizer().may_learn(action, bucket, info);
     if !tags.is_empty() && may_learn(Action::GetObjectTagging) {
         headers.insert("x-amz-tagging-count", HeaderValue::from(tags.len()));
     }

@@ -7,9 +7,9 @@ use wire::om::ListParts;
 
 use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
-use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
-use crate::protocol::listing::{ListingEncoding, page_size, write_upload};
+use crate::protocol::object::checksum;
+use crate::protocol::request::listing::{ListingEncoding, page_size, write_upload};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XmlWriter;
 
@@ -38,7 +38,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: BodySource) -> 
     context.bucket().await?;
     let upload = context.arguments.upload;
     let mut page = context
-        .with_bucket::<_, CallError, _>(|bucket| async move {
+        .with_bucket::<_, CallError, _>(|bucket, attempt| async move {
             let request = ListParts {
                 bucket: bucket.reference,
                 key: key.clone(),
@@ -46,7 +46,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: BodySource) -> 
                 after: marker,
                 max: max.max(1),
             };
-            context.gateway.session.call(request).await
+            context.om(attempt).call(request).await
         })
         .await?;
     if max == 0 {

@@ -18,14 +18,13 @@ use crate::body::request_body::{BodySource, refuse_body};
 use crate::body::store::{self, StoredBody};
 use crate::object::copy::{open_source, read_source, set_source_version};
 use crate::object::encryption::open_upload;
-use crate::protocol::checksum::{self, DeclaredChecksum, DeclaredDigests};
-use crate::protocol::copy_source::CopySource;
-use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::part_number;
-use crate::protocol::range::ByteRange;
-use crate::protocol::response::HandlerResult;
-use crate::protocol::response::{self, xml};
+use crate::protocol::object::checksum::{self, DeclaredChecksum, DeclaredDigests};
+use crate::protocol::object::encryption::show as show_encryption;
+use crate::protocol::object::ids::part_number;
+use crate::protocol::request::copy_source::CopySource;
+use crate::protocol::request::range::ByteRange;
+use crate::protocol::response::{self, HandlerResult, xml};
 use crate::protocol::xml::XmlWriter;
 
 /// UploadPart.
@@ -166,17 +165,20 @@ pub(crate) async fn get_upload(
     context: &RequestContext,
     upload: WriteId,
 ) -> Result<UploadInfo, S3Error> {
-    let (key, session) = (context.key()?, &context.gateway.session);
-    let work = |bucket: AuthorizedBucket| async move {
-        Ok(session.call(GetUpload { bucket: bucket.reference, key: key.clone(), upload }).await?)
+    let key = context.key()?;
+    let work = |bucket: AuthorizedBucket, attempt| async move {
+        Ok(context
+            .om(attempt)
+            .call(GetUpload { bucket: bucket.reference, key: key.clone(), upload })
+            .await?)
     };
     let found = context.with_object_of(context.target()?, work).await.map_err(S3Error::from);
     if found.as_ref().is_err_and(|refusal| refusal.code == "NoSuchUpload") {
-        context.resolve_upload(None);
+        context.resolved.set_upload(None);
     }
     let upload = found?;
 
-    context.resolve_upload(Some(&upload));
+    context.resolved.set_upload(Some(&upload));
     context.bucket().await?;
     // Upload ids can be guessed, so an anonymous caller cannot add to a user's upload, unlike on
     // MinIO.
@@ -229,8 +231,8 @@ async fn commit_part(
     body: StoredBody,
 ) -> Result<(Vec<Checksum>, Option<ChecksumAlgorithm>), S3Error> {
     detached(async move {
-        let (key, body_ref, session) = (context.key()?, &body, &context.gateway.session);
-        let work = |bucket: AuthorizedBucket| async move {
+        let (key, body_ref, context) = (context.key()?, &body, &context);
+        let work = |bucket: AuthorizedBucket, attempt| async move {
             let make = |write| CommitPart {
                 context: write,
                 bucket: bucket.reference.clone(),
@@ -243,7 +245,7 @@ async fn commit_part(
                 blocks: body_ref.blocks.entries().to_vec(),
                 staged: body_ref.blocks.staged(),
             };
-            session.command(make).await
+            context.om(attempt).command(make).await
         };
         let committed = context.with_bucket(work).await?;
         context.witness(committed.version.index);

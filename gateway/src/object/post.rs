@@ -23,10 +23,10 @@ use crate::drop_in;
 use crate::object::commit::CommittedObject;
 use crate::object::put;
 use crate::protocol::error::S3Error;
-use crate::protocol::form::FormFields;
-use crate::protocol::headers;
 use crate::protocol::minio_extensions;
-use crate::protocol::post_policy::PostPolicy;
+use crate::protocol::object::headers;
+use crate::protocol::request::form::FormFields;
+use crate::protocol::request::post_policy::PostPolicy;
 use crate::protocol::response::{self, HandlerResult, set};
 use crate::protocol::xml::XmlWriter;
 

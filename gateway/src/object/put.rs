@@ -29,14 +29,13 @@ use crate::object::expiration::EXPIRATION;
 use crate::object::get::is_no_such_key;
 use crate::object::settings::check_lock;
 use crate::object::version::VERSION_ID;
-use crate::protocol::acl::NewAcl;
-use crate::protocol::checksum::{self, DeclaredDigests};
-use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
-use crate::protocol::headers;
-use crate::protocol::ids::NULL_VERSION;
-use crate::protocol::response::HandlerResult;
-use crate::protocol::response::{self, set};
+use crate::protocol::object::acl::NewAcl;
+use crate::protocol::object::checksum::{self, DeclaredDigests};
+use crate::protocol::object::encryption::show as show_encryption;
+use crate::protocol::object::headers;
+use crate::protocol::object::ids::NULL_VERSION;
+use crate::protocol::response::{self, HandlerResult, set};
 
 /// PutObject.
 pub(crate) async fn put_object(context: &Arc<RequestContext>, source: BodySource) -> HandlerResult {
@@ -154,15 +153,15 @@ pub(crate) async fn check_before_body(
         return context.current_bucket().await;
     }
 
-    let (key, session) = (context.key()?, &context.gateway.session);
-    let look_up = |bucket: AuthorizedBucket| async move {
+    let key = context.key()?;
+    let look_up = |bucket: AuthorizedBucket, attempt| async move {
         let request = LookupKey {
             bucket: bucket.reference.clone(),
             key: key.clone(),
             layout_from: None,
             version: None,
         };
-        let current = match session.call(request).await {
+        let current = match context.om(attempt).call(request).await {
             Ok(found) => Some(found.info.head.etag),
             Err(error) if is_no_such_key(&error) => None,
             Err(error) => return Err(error),

@@ -16,13 +16,15 @@ use wire::om::{
     WriteCondition,
 };
 
-use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::permission::{Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, refuse_body};
 use crate::object::put::refuse_parameters;
-use crate::protocol::copy_source::{CopySource, RENAME_SOURCE_HEADER};
 use crate::protocol::error::S3Error;
-use crate::protocol::read_conditions::{ConditionHeaders, PreconditionResult, READ, RENAME_SOURCE};
+use crate::protocol::request::copy_source::{CopySource, RENAME_SOURCE_HEADER};
+use crate::protocol::request::read_conditions::{
+    ConditionHeaders, PreconditionResult, READ, RENAME_SOURCE,
+};
 use crate::protocol::response::{self, HandlerResult};
 
 /// RenameObject.
@@ -56,11 +58,11 @@ async fn rename(
     receipt: Option<RenameReceipt>,
 ) -> Result<KeyCommitted, AttemptError> {
     let (key, acl) = (context.key()?, &context.acl_of_headers().await?);
-    let from = |source_bucket: AuthorizedBucket| async move {
-        let object = &source.look_up_stored(context, &source_bucket).await?;
+    let from = |source_bucket: AuthorizedBucket, attempt| async move {
+        let object = &source.look_up_stored(context, attempt, &source_bucket).await?;
         check_conditions(context, &RENAME_SOURCE, object)?;
         if let Some(other) = other_meaning
-            && find(context, &source_bucket, other).await?.is_some()
+            && find(context, attempt, &source_bucket, other).await?.is_some()
         {
             let message = "The rename source is ambiguous. Specify it as /BUCKET/KEY.";
             return Err(
@@ -69,15 +71,15 @@ async fn rename(
         }
 
         let owner = context.new_object_access(&source_bucket, None)?.owner;
-        context.resolve_owner_only(acl.is_none() && owner.id == source_bucket.info.owner.id);
+        context.resolved.set_owner_only(acl.is_none() && owner.id == source_bucket.info.owner.id);
 
         let source_bucket = &source_bucket.reference;
-        let to = |bucket: AuthorizedBucket| async move {
+        let to = |bucket: AuthorizedBucket, attempt| async move {
             // One reference must stand for the rules by which both keys were judged.
             if bucket.reference != *source_bucket {
                 return Err(AttemptError::Call(Rejection::SourceChanged.into()));
             }
-            let condition = condition_of(context, &bucket).await?;
+            let condition = condition_of(context, attempt, &bucket).await?;
             let access = context.new_object_access(&bucket, acl.as_ref())?;
             let make = |write| RenameKey {
                 context: write,
@@ -90,7 +92,7 @@ async fn rename(
                 acl: access.acl.clone(),
                 receipt,
             };
-            Ok(context.gateway.session.command(make).await?)
+            Ok(context.om(attempt).command(make).await?)
         };
         context.with_target(to).await.map_err(|failure| match failure {
             // This makes the gateway look at the source again.
@@ -127,6 +129,7 @@ fn check_conditions(
 /// Returns the condition for the new key. OM compares only ETags, so times are compared here.
 async fn condition_of(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
 ) -> Result<WriteCondition, AttemptError> {
     let [_, _, times @ ..] = READ.names();
@@ -134,8 +137,13 @@ async fn condition_of(
         return Ok(context.arguments.condition.clone());
     }
 
-    let old = find(context, bucket, context.key()?).await?;
-    context.authorize_extra_action(Action::GetObject, context.target()?, bucket, old.as_ref())?;
+    let old = find(context, attempt, bucket, context.key()?).await?;
+    context.authorizer().authorize_extra_action(
+        Action::GetObject,
+        context.target()?,
+        bucket,
+        old.as_ref(),
+    )?;
     old.iter().try_for_each(|old| check_conditions(context, &READ, old))?;
     // Policies have seen this condition, which may be stricter than a read's.
     let etag = old.as_ref().map(|old| old.head.etag);
@@ -146,12 +154,13 @@ async fn condition_of(
 /// Returns the visible object of a key.
 async fn find(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     key: &KeyName,
 ) -> Result<Option<KeyInfo>, CallError> {
     let (bucket, key) = (bucket.reference.clone(), key.clone());
     let request = LookupKey { bucket, key, layout_from: None, version: None };
-    match context.gateway.session.call(request).await {
+    match context.om(attempt).call(request).await {
         Err(CallError::Rejected(Rejection::NoSuchKey | Rejection::IsDeleteMarker(_))) => Ok(None),
         found => Ok(Some(*found?.info)),
     }
@@ -185,7 +194,8 @@ async fn is_repeat(
 ) -> Result<bool, S3Error> {
     let Some(receipt) = receipt else { return Ok(false) };
     // The source is gone, so no policy can be asked about what would move along with it.
-    let look_up = |bucket| async move { Ok(find(context, &bucket, context.key()?).await?) };
+    let look_up =
+        |bucket, attempt| async move { Ok(find(context, attempt, &bucket, context.key()?).await?) };
     let found = context.with_early_permission(look_up).await?;
     match found.and_then(|object| object.renamed_by) {
         Some(earlier) if earlier.token == receipt.token && earlier != receipt => {

@@ -10,12 +10,12 @@ use serde_json::json;
 use wire::names::BucketName;
 use wire::om::{BucketRef, KeyInfo, ObservedVersion, RestoreKey};
 
-use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::permission::{Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::BodySource;
-use crate::protocol::arguments::{required_snapshot, snapshot_name};
-use crate::protocol::copy_source::CopySource;
 use crate::protocol::error::S3Error;
+use crate::protocol::request::arguments::{required_snapshot, snapshot_name};
+use crate::protocol::request::copy_source::CopySource;
 use crate::protocol::response::{self, HandlerResult, Response};
 
 /// RestoreFromSnapshot: gives a key the object that it has in a snapshot of its bucket.
@@ -34,10 +34,10 @@ pub(crate) async fn remove(context: &Arc<RequestContext>, _: BodySource) -> Hand
     let context = context.clone();
     detached(async move {
         let context = &*context;
-        let remove = |bucket: AuthorizedBucket| async move {
+        let remove = |bucket: AuthorizedBucket, attempt| async move {
             let snapshot = Some(required_snapshot(&context.query)?);
             let snapshot = BucketRef { snapshot, ..bucket.reference.clone() };
-            apply(context, &snapshot, ObservedVersion::ABSENT, &bucket).await
+            apply(context, attempt, &snapshot, ObservedVersion::ABSENT, &bucket).await
         };
         context.with_bucket(remove).await
     })
@@ -53,17 +53,18 @@ async fn copy_from(
     let source = &CopySource { bucket, key: context.key()?.clone(), version: None };
     let context = &*context;
 
-    let from = |snapshot: AuthorizedBucket| async move {
-        let (object, snapshot) = (&source.look_up_stored(context, &snapshot).await?, &snapshot);
+    let from = |snapshot: AuthorizedBucket, attempt| async move {
+        let (object, snapshot) =
+            (&source.look_up_stored(context, attempt, &snapshot).await?, &snapshot);
         if is_rollback {
             context.resolve_restored_acl(object, &snapshot.info).await?;
         }
         // A clone's objects lose their owners and ACLs.
         let is_owner_only =
             object.settings.acl.is_none() && object.head.owner == snapshot.info.owner.id;
-        context.resolve_owner_only(is_owner_only || !is_rollback);
+        context.resolved.set_owner_only(is_owner_only || !is_rollback);
 
-        let to = |bucket: AuthorizedBucket| async move {
+        let to = |bucket: AuthorizedBucket, attempt| async move {
             // OM tells the two apart by the ids, and each has its own permission.
             if is_rollback != (bucket.info.id == snapshot.info.id) {
                 return Err(S3Error::invalid_request("A clone must be another bucket.").into());
@@ -71,7 +72,7 @@ async fn copy_from(
             if is_rollback {
                 authorize_acl(context, &bucket, object)?;
             }
-            apply(context, &snapshot.reference, object.judged(), &bucket).await
+            apply(context, attempt, &snapshot.reference, object.judged(), &bucket).await
         };
         context.with_target(to).await
     };
@@ -87,11 +88,17 @@ fn authorize_acl(
     let has_acls = bucket.rules.ownership() != Ownership::BucketOwnerEnforced;
     let Some(acl) = object.settings.acl.as_ref().filter(|_| has_acls) else { return Ok(()) };
     bucket.rules.check_public_acl(acl.is_public() && !bucket.rules.block().ignore_public_acls)?;
-    context.authorize_extra_action(Action::PutObjectAcl, context.target()?, bucket, None)
+    context.authorizer().authorize_extra_action(
+        Action::PutObjectAcl,
+        context.target()?,
+        bucket,
+        None,
+    )
 }
 
 async fn apply(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     snapshot: &BucketRef,
     source: ObservedVersion,
     bucket: &AuthorizedBucket,
@@ -106,6 +113,6 @@ async fn apply(
         undo: undo.clone(),
         judged: bucket.judged_version(),
     };
-    let is_changed = context.gateway.session.command(make).await?;
+    let is_changed = context.om(attempt).command(make).await?;
     Ok(response::json(&json!({"changed": is_changed})))
 }

@@ -14,9 +14,9 @@ use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::object::version::{self, IfDeleted};
 use crate::protocol::error::S3Error;
+use crate::protocol::object::{acl, lock, tags};
 use crate::protocol::response::{self, HandlerResult, Response};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
-use crate::protocol::{acl, lock, tags};
 
 /// GetObjectAcl.
 pub(crate) async fn get_acl(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
@@ -145,16 +145,16 @@ async fn look_up(
     if_deleted: IfDeleted,
 ) -> Result<(AuthorizedBucket, KeyInfo), S3Error> {
     let (key, subject) = (context.key()?, context.target()?);
-    let look_up = |bucket: AuthorizedBucket| async move {
+    let look_up = |bucket: AuthorizedBucket, attempt| async move {
         let request = LookupKey {
             bucket: bucket.reference.clone(),
             key: key.clone(),
             layout_from: None,
             version: version::named(context, &bucket)?,
         };
-        match context.gateway.session.call(request).await {
+        match context.om(attempt).call(request).await {
             Ok(found) => {
-                context.authorize_found_object(subject, &bucket, &found.info)?;
+                context.authorizer().authorize_found_object(subject, &bucket, &found.info)?;
                 Ok((bucket, *found.info))
             }
             Err(error) => Err(version::refusal(context, &bucket, error, if_deleted)),
@@ -180,7 +180,7 @@ async fn change(
     change: SettingsChange,
     status: StatusCode,
 ) -> HandlerResult {
-    context.resolve_settings(match &change {
+    context.resolved.set_settings(match &change {
         SettingsChange::Tags(tags) => KeySettings { tags: tags.clone(), ..KeySettings::default() },
         SettingsChange::Retention { retention, .. } => {
             KeySettings { retention: *retention, ..KeySettings::default() }
@@ -206,7 +206,7 @@ async fn change_by(
     let key = context.key()?.clone();
     let task_context = context.clone();
     let (bucket, version) = detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, key, decide) = (&task_context, &key, &decide);
             async move {
                 let version = version::named(task_context, &bucket)?;
@@ -222,8 +222,7 @@ async fn change_by(
                     judged: bucket.judged_version(),
                 };
 
-                let changed: Result<_, CallError> =
-                    task_context.gateway.session.command(make).await;
+                let changed: Result<_, CallError> = task_context.om(attempt).command(make).await;
                 match changed {
                     Ok(changed) => Ok((bucket, tells_version.then_some(changed.version))),
                     Err(error) => {

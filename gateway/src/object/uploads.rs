@@ -26,11 +26,11 @@ use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::parts::get_upload;
 use crate::object::put::new_object_settings;
 use crate::object::version::VERSION_ID;
-use crate::protocol::checksum::{self, parse_algorithm};
-use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::headers::attributes;
-use crate::protocol::ids::{part_number, version_id};
+use crate::protocol::object::checksum::{self, parse_algorithm};
+use crate::protocol::object::encryption::show as show_encryption;
+use crate::protocol::object::headers::attributes;
+use crate::protocol::object::ids::{part_number, version_id};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, XmlElement, XmlWriter};
 
@@ -71,7 +71,7 @@ pub(crate) async fn create_multipart_upload(
     let task_context = context.clone();
     let shown = key.clone();
     let upload = detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, key, initiator, attributes, settings) =
                 (&task_context, &key, &initiator, &attributes, &settings);
             let acl = acl.as_ref();
@@ -99,7 +99,7 @@ pub(crate) async fn create_multipart_upload(
                     checksum,
                     options: options.clone(),
                 };
-                Ok(task_context.gateway.session.command(make).await?)
+                Ok(task_context.om(attempt).command(make).await?)
             }
         };
         task_context.with_bucket::<_, AttemptError, _>(command).await
@@ -216,7 +216,7 @@ pub(crate) async fn complete_multipart_upload(
     let task_context = context.clone();
     let (shown, task_encryption) = (key.clone(), encryption.clone());
     let (bucket, completed) = detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, key, parts, expected) = (&task_context, &key, &parts, &expected);
             let encryption = task_encryption.as_ref();
             async move {
@@ -234,7 +234,7 @@ pub(crate) async fn complete_multipart_upload(
                     expected_size,
                     modified_ms: task_context.arguments.given_time(),
                 };
-                let completed = task_context.gateway.session.command(make).await?;
+                let completed = task_context.om(attempt).command(make).await?;
                 Ok((bucket, completed))
             }
         };
@@ -284,7 +284,7 @@ async fn expiration(
 
     let request =
         LookupKey { bucket: reference.clone(), key: key.clone(), layout_from: None, version: None };
-    let found = context.gateway.session.call(request).await.ok()?.info;
+    let found = context.gateway.om_outside_retry_loop().call(request).await.ok()?.info;
     let (head, tags) = (&found.head, &found.settings.tags);
     if found.version != version {
         return None;
@@ -472,7 +472,7 @@ pub(crate) async fn abort_multipart_upload(
 
     let task_context = context.clone();
     detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, key) = (&task_context, &key);
             async move {
                 let make = |context| AbortUpload {
@@ -481,7 +481,7 @@ pub(crate) async fn abort_multipart_upload(
                     key: key.clone(),
                     upload,
                 };
-                task_context.gateway.session.command(make).await
+                task_context.om(attempt).command(make).await
             }
         };
         task_context.with_bucket::<_, CallError, _>(command).await

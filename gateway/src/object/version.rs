@@ -7,7 +7,7 @@ use wire::om::{BucketInfo, DeleteMarker, Rejection, VersionName};
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::{check_version_id, version_id, version_name};
+use crate::protocol::object::ids::{check_version_id, version_id, version_name};
 use crate::protocol::response::{http_date, set};
 
 pub(crate) const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");

@@ -2,10 +2,11 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
-use crate::protocol::post_policy::PostPolicy;
-use crate::protocol::{
-    acl, cors, form, lifecycle, lock, logging, notification, tags, website, xml,
-};
+use crate::protocol::bucket_config::{cors, lifecycle, logging, notification, website};
+use crate::protocol::object::{acl, lock, tags};
+use crate::protocol::request::form;
+use crate::protocol::request::post_policy::PostPolicy;
+use crate::protocol::xml;
 
 /// Returns whether `bytes` are a valid document of this kind: a part of a form, or XML by its root.
 /// XML that a handler interprets itself only has to be well-formed.

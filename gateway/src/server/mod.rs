@@ -112,7 +112,7 @@ impl Gateway {
             let key_use = self.config.workers.start(&self, KeyUse);
             let limits = self.config.workers.start(&self, rate_limits::RateLimitRefresh);
             let targets = Arc::new(DeliveryContext {
-                session: self.session.clone(),
+                session: self.om_outside_retry_loop().clone(),
                 own_s3: Arc::new(InProcessDial(Arc::downgrade(&self))),
                 access: Box::new(RuleAuthorAccess(Arc::downgrade(&self))),
                 region: self.config.region.clone(),
@@ -134,7 +134,7 @@ impl Gateway {
                     "the latest access logs of buckets could not be written before the shutdown"
                 );
             }
-            self.session.close().await;
+            self.om_outside_retry_loop().close().await;
             outcome
         })
     }

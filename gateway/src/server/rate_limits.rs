@@ -24,7 +24,7 @@ impl Worker for RateLimitRefresh {
 
     async fn turn(&mut self, gateway: &Arc<Gateway>) -> Result<Progress, Failure> {
         // Status reports an OM that does not answer.
-        let limits = gateway.session.call(ListRateLimits {}).await;
+        let limits = gateway.om_outside_retry_loop().call(ListRateLimits {}).await;
         Ok(Progress::done(limits.map(|limits| gateway.rate_limits.set(limits)).is_ok().into()))
     }
 }

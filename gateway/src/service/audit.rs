@@ -12,7 +12,7 @@ use http::StatusCode;
 
 use crate::access::request::RequestContext;
 use crate::logs::activity::CompletedRequest;
-use crate::protocol::acl::{CannedAcl, UnresolvedAcl};
+use crate::protocol::object::acl::{CannedAcl, UnresolvedAcl};
 
 /// Returns whether the request belongs in the server's log if it takes effect.
 pub(super) fn is_audited(context: &RequestContext) -> bool {

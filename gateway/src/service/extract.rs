@@ -22,12 +22,12 @@ use crate::body::request_body::BodySource;
 use crate::drop_in;
 use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES};
 use crate::limits::payer::Payer;
-use crate::protocol::arguments::Arguments;
-use crate::protocol::copy_source::CopySource;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::query::Query;
-use crate::protocol::target::RequestTarget;
-use crate::protocol::{head, s3_control};
+use crate::protocol::request::arguments::Arguments;
+use crate::protocol::request::copy_source::CopySource;
+use crate::protocol::request::target::RequestTarget;
+use crate::protocol::request::{head, s3_control};
 use crate::routes::{self, Route, RouteScope};
 use crate::service::exchange::Exchange;
 

@@ -30,7 +30,7 @@ use crate::access::authentication::claimed_account;
 use crate::access::gateway::Gateway;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
-use crate::protocol::target::{Addressing, HostBucket};
+use crate::protocol::request::target::{Addressing, HostBucket};
 
 /// The parameters of ListBuckets, besides those that begin with `x-`.
 const LIST_BUCKETS_PARAMETERS: [&str; 7] = [

@@ -23,7 +23,9 @@ pub(super) async fn add(refusal: S3Error, context: &RequestContext) -> S3Error {
     let (Some(user), Ok(bucket)) = (identity.and_then(|it| it.iam()), context.bucket_name()) else {
         return refusal;
     };
-    let Ok(found) = context.gateway.session.call(GetPrincipal { id: user.id.clone() }).await else {
+    let Ok(found) =
+        context.gateway.om_outside_retry_loop().call(GetPrincipal { id: user.id.clone() }).await
+    else {
         return refusal;
     };
 

@@ -339,7 +339,7 @@ async fn what_one_object_permits_happens_to_no_other() {
     let key = KeyName::new("key").unwrap();
     let look_up =
         LookupKey { bucket: bucket.clone(), key: key.clone(), layout_from: None, version: None };
-    let judged = gateway.session.call(look_up).await.unwrap().info.judged();
+    let judged = gateway.om_outside_retry_loop().call(look_up).await.unwrap().info.judged();
 
     let delete = async |judged| {
         let keys = vec![(key.clone(), WriteCondition::IfUnchanged(judged))];
@@ -350,7 +350,7 @@ async fn what_one_object_permits_happens_to_no_other() {
             versions: Vec::new(),
             modified_ms: None,
         };
-        gateway.session.command(make).await.unwrap().outcomes.remove(0)
+        gateway.om_outside_retry_loop().command(make).await.unwrap().outcomes.remove(0)
     };
 
     let retagged = ObservedVersion { changed_index: judged.changed_index + 1, ..judged };

@@ -22,14 +22,16 @@
 //!   [`Policy`] and ACLs, and the caller's own [`Permissions`]. What no rule allows is denied.
 //!   [`authorize_call`] and [`authorize_assumption`] decide calls of IAM, STS and the admin API.
 //!
-//! Modules: `parse` finds the signature, `form` that of a POST form; `v4` and `v2` verify it;
-//! `canonical` builds the canonical request; `uri` decodes and encodes the URI; `chunk` decodes
-//! framed bodies; `payload` tells how the body is protected; `key` has the secrets; `date` parses
-//! dates; `error` has every error with its S3 code. `identity`, `action` and `question` describe a
-//! request to the authorizer, `acl` and `policy` are the rules, `authorize` and `permissions`
-//! decide, `verdict` is the answer, and `explain` says why. `redact` keeps credentials out of
-//! answers and logs. `principals` binds the users that a policy names to their ids. `minio`
-//! translates MinIO's policies.
+//! ```text
+//! signature/   finds and verifies signatures, and decodes signed bodies
+//! request/     describes a request to the authorizer: identity, action and query
+//! policy/      parses and evaluates policies
+//! decision/    combines policies and ACLs into a verdict, and explains it
+//! principals   binds the users that a policy lists to their ids
+//! minio        translates MinIO's policies
+//! error        every authentication error with its S3 code
+//! redact       keeps credentials out of responses and logs
+//! ```
 //!
 //! Invariants:
 //! * Nothing here does I/O, reads a clock or panics on input.
@@ -39,58 +41,47 @@
 //! Not here: storing and caching keys, policies and ACLs (gateway and Ozone Manager), checksums of
 //! bodies (gateway).
 
-mod acl;
-mod action;
-mod authorize;
-mod canonical;
-mod chunk;
 mod date;
+mod decision;
 mod error;
-mod explain;
-mod form;
-mod identity;
-mod key;
 pub mod minio;
-mod parse;
-mod payload;
-mod permissions;
 mod policy;
 pub mod principals;
-mod question;
 pub mod redact;
-mod settings;
+mod request;
 mod sha256;
+mod signature;
 mod uri;
-mod v2;
-mod v4;
-mod verdict;
-mod verified;
 
-pub use acl::{Ownership, PublicAccessBlock};
-pub use action::{Action, ActionScope};
-pub use authorize::{AccessRules, authorize, is_denied_explicitly, may_learn_absence};
-pub use chunk::{
-    CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX,
-    Trailer,
-};
 pub use date::{parse_iso_time, utc_time};
+pub use decision::acl::{Ownership, PublicAccessBlock};
+pub use decision::authorize::{AccessRules, authorize, is_denied_explicitly, may_learn_absence};
+pub use decision::explain::{explain, explain_call};
+pub use decision::permissions::{
+    Permissions, authorize_assumption, authorize_call, check_documents,
+};
+pub use decision::verdict::{AccessVerdict, VerdictReason};
 pub use error::{AuthError, PRESIGN_RANGE_STATUS, SignatureMismatch};
-pub use explain::{explain, explain_call};
-pub use form::parse_form;
-pub use identity::UserIdentity;
-pub use key::{SecretKey, SigningKey, sign_v2};
-pub use parse::{UnverifiedSignature, parse, session_token};
-pub use payload::{PayloadHash, PayloadMode};
-pub use permissions::{Permissions, authorize_assumption, authorize_call, check_documents};
 pub use policy::{Policy, PolicyError, PolicyWarning};
-pub use question::{
+pub use request::action::{Action, ActionScope};
+pub use request::identity::UserIdentity;
+pub use request::query::{
     AccessQuery, AclArguments, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties,
     Requester, ServiceCall, WriteArguments,
 };
-pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, SignatureSettings};
 pub use sha256::{Sha256, hex_digits};
-pub use v2::SignatureV2;
-pub use v4::{ACCESS_KEY_BYTES_MAX, REGION_BYTES_MAX, SIGNED_HEADERS_MAX, SignatureV4};
-pub use verdict::{AccessVerdict, VerdictReason};
-pub use verified::{SignatureInfo, SignatureScheme, VerifiedRequest, anonymous_chunk_decoder};
+pub use signature::chunk::{
+    CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX,
+    Trailer,
+};
+pub use signature::form::parse_form;
+pub use signature::key::{SecretKey, SigningKey, sign_v2};
+pub use signature::parse::{UnverifiedSignature, parse, session_token};
+pub use signature::payload::{PayloadHash, PayloadMode};
+pub use signature::settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, SignatureSettings};
+pub use signature::v2::SignatureV2;
+pub use signature::v4::{ACCESS_KEY_BYTES_MAX, REGION_BYTES_MAX, SIGNED_HEADERS_MAX, SignatureV4};
+pub use signature::verified::{
+    SignatureInfo, SignatureScheme, VerifiedRequest, anonymous_chunk_decoder,
+};
 pub use wire::om::{Acl, Grantee, Permission};

@@ -1,4 +1,4 @@
-// The actions that a policy can name. The server has the same list in lib/auth/src/action.rs, and
+// The actions that a policy can name. The server has the same list in lib/auth/src/request/action.rs, and
 // its word counts.
 
 const words = (text: string) => text.trim().split(/\s+/);

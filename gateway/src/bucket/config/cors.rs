@@ -19,10 +19,10 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::BodySource;
 use crate::bucket::config::XmlConfigKind;
 use crate::drop_in;
-use crate::protocol::cors::{self, CorsRequest, CorsRule};
+use crate::protocol::bucket_config::cors::{self, CorsRequest, CorsRule};
 use crate::protocol::error::S3Error;
+use crate::protocol::request::target::{RequestTarget, bucket_of_host};
 use crate::protocol::response::{self, HandlerResult};
-use crate::protocol::target::{RequestTarget, bucket_of_host};
 use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// `?cors` of a bucket.

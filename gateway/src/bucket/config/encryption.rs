@@ -6,8 +6,8 @@ use http::StatusCode;
 
 use crate::access::documents::ENCRYPTION as NAME;
 use crate::bucket::config::XmlConfigKind;
-use crate::protocol::encryption::BucketEncryption;
 use crate::protocol::error::S3Error;
+use crate::protocol::object::encryption::BucketEncryption;
 use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// `?encryption` of a bucket.

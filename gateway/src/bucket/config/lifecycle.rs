@@ -14,8 +14,8 @@ use wire::om::LIFECYCLE;
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
+use crate::protocol::bucket_config::lifecycle::{self, ELEMENTS_MAX};
 use crate::protocol::error::S3Error;
-use crate::protocol::lifecycle::{self, ELEMENTS_MAX};
 use crate::protocol::response::{self, HandlerResult, Response, set};
 use crate::protocol::xml::{self, XML_BYTES_MAX, XmlWriter};
 

@@ -15,10 +15,10 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config::{self, XmlConfigKind};
-use crate::protocol::acl::UnresolvedAcl;
-use crate::protocol::encryption::{BucketEncryption, RequestedEncryption};
+use crate::protocol::bucket_config::logging::{self, LoggingConfig, invalid_target, no_target};
 use crate::protocol::error::S3Error;
-use crate::protocol::logging::{self, LoggingConfig, invalid_target, no_target};
+use crate::protocol::object::acl::UnresolvedAcl;
+use crate::protocol::object::encryption::{BucketEncryption, RequestedEncryption};
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 
@@ -98,7 +98,7 @@ pub(crate) async fn open_target(
     }
 
     let request = RequestContext::delivery(gateway, source, &logging.target, key);
-    let read = |bucket: AuthorizedBucket| async move {
+    let read = |bucket: AuthorizedBucket, _| async move {
         let encryption = gateway.document(&bucket.info, &ENCRYPTION).await?;
         Ok::<_, CallError>((bucket, encryption))
     };

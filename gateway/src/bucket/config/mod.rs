@@ -117,10 +117,10 @@ pub(crate) async fn load(
         return Err(not_set(&bucket, missing));
     }
 
-    let read = |bucket: AuthorizedBucket| async move {
+    let read = |bucket: AuthorizedBucket, attempt| async move {
         let request =
             GetBucketConfig { bucket: bucket.reference, kind: name.clone(), is_for_gateway: false };
-        context.gateway.session.call(request).await
+        context.om(attempt).call(request).await
     };
     let document = context.with_bucket::<_, CallError, _>(read).await?;
     document.map(|document| document.into_vec().into()).ok_or_else(|| not_set(&bucket, missing))
@@ -135,10 +135,10 @@ pub(crate) async fn store(
 ) -> Result<(), S3Error> {
     let task_context = context.clone();
     detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, decide) = (&task_context, &decide);
             async move {
-                let (session, reference) = (&task_context.gateway.session, &bucket.reference);
+                let (session, reference) = (task_context.om(attempt), &bucket.reference);
                 let Some(document) = decide(&bucket)? else {
                     let make = |context| DeleteBucketConfig {
                         context,

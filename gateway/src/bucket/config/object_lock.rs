@@ -12,7 +12,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::protocol::error::S3Error;
-use crate::protocol::lock;
+use crate::protocol::object::lock;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX};
 
@@ -38,12 +38,12 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 
     let task_context = context.clone();
     detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let task_context = &task_context;
             async move {
                 let make =
                     |context| SetObjectLock { context, bucket: bucket.reference.clone(), lock };
-                task_context.gateway.session.command(make).await
+                task_context.om(attempt).command(make).await
             }
         };
         task_context.with_bucket::<_, CallError, _>(command).await

@@ -6,9 +6,10 @@ use std::cell::Cell;
 use crate::bucket::config::{
     XmlConfigKind, cors, encryption, ownership_controls, public_access_block, tagging, website,
 };
+use crate::protocol::bucket_config::{lifecycle, notification, replication};
 use crate::protocol::error::S3Error;
+use crate::protocol::object::lock;
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
-use crate::protocol::{lifecycle, lock, notification, replication};
 
 /// Checks a document with this root element as its PUT would, and returns it as a GET then does.
 /// Lifecycle rules without an id get `rule-1`, `rule-2` and so on. The result is empty if the

@@ -17,8 +17,8 @@ use crate::access::request::RequestContext;
 use crate::access::rules::OWNERSHIP;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config;
-use crate::protocol::acl;
 use crate::protocol::error::S3Error;
+use crate::protocol::object::acl;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
 

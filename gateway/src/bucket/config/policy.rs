@@ -32,8 +32,10 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// deleted since.
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let policy = decode_policy(&config::load(context, &POLICY, MISSING).await?);
-    let _turn = take_turn(context).await?;
-    let text = principals::shown(&policy, |request| context.gateway.session.call(request)).await?;
+    let _permit = acquire_permit(context).await?;
+    let text =
+        principals::shown(&policy, |request| context.gateway.om_outside_retry_loop().call(request))
+            .await?;
     let mut response = Response::new(bytes::Bytes::from(text).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     Ok(response)
@@ -44,7 +46,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     let info = context.fresh_bucket().await?.info;
     let body = read_whole(context, body, BODY_BYTES_MAX).await?;
 
-    let _turn = take_turn(context).await?;
+    let _permit = acquire_permit(context).await?;
 
     // Thousands of actions with wildcards take milliseconds.
     let (text, name) = (body.to_vec(), info.source_name().clone());
@@ -75,7 +77,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
 }
 
 /// Waits like a call of IAM, because OM may have to read hundreds of users for one policy.
-async fn take_turn(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
+async fn acquire_permit(context: &RequestContext) -> Result<BudgetGrant, S3Error> {
     let turn = context.gateway.identity_calls.reserve(&context.payer().ungrouped(), 1, 1).await;
     turn.map_err(|_| S3Error::slow_down("too many policy requests are queued"))
 }
@@ -93,7 +95,7 @@ async fn bind(
         previous => previous?.map(|stored| decode_policy(&stored)),
     };
 
-    let find = |request| gateway.session.call(request);
+    let find = |request| gateway.om_outside_retry_loop().call(request);
     let principals = principals::bind(&text, previous.as_ref(), find).await??;
     let meaning = PolicyMeaning { dialect: dialect_of(context), principals };
     Ok(PolicyDocument { meaning, ..text.into() })

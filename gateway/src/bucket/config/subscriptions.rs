@@ -27,11 +27,11 @@ use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_whole};
 use crate::bucket::config::{self, DOCUMENT_BYTES_MAX};
+use crate::protocol::bucket_config::notification::{self, ParsedRule};
+use crate::protocol::bucket_config::replication;
 use crate::protocol::error::S3Error;
-use crate::protocol::notification::ParsedRule;
 use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response};
 use crate::protocol::xml::{self, XML_BYTES_MAX};
-use crate::protocol::{notification, replication};
 
 const NO_REPLICATION: (&str, &str) =
     ("ReplicationConfigurationNotFoundError", "The replication configuration was not found");
@@ -235,7 +235,8 @@ async fn usable_target(
     bucket: &AuthorizedBucket,
     name: &str,
 ) -> Result<Option<Target>, S3Error> {
-    let target = context.gateway.session.call(GetTarget { name: name.to_owned() }).await?;
+    let target =
+        context.gateway.om_outside_retry_loop().call(GetTarget { name: name.to_owned() }).await?;
     Ok(target.filter(|target| target.settings.allows(&bucket.info.owner.id, &bucket.info.name)))
 }
 
@@ -253,9 +254,9 @@ async fn store(
     let context = context.clone();
     detached(async move {
         let (context, document, targets, needed) = (&context, &document, &targets, &needed);
-        let command = |bucket: AuthorizedBucket| async move {
+        let command = |bucket: AuthorizedBucket, attempt| async move {
             for (action, prefix) in needed {
-                context.authorize_prefix(*action, prefix, &bucket)?;
+                context.authorizer().authorize_prefix(*action, prefix, &bucket)?;
                 tokio::task::yield_now().await;
             }
             // This also works before an upgrade is finalized.
@@ -270,7 +271,7 @@ async fn store(
                 targets: targets.clone(),
                 changes_max: 0,
             };
-            Ok::<_, AttemptError>(context.gateway.session.command(make).await?)
+            Ok::<_, AttemptError>(context.om(attempt).command(make).await?)
         };
         let stored = context.with_bucket(command).await;
         context.gateway.buckets.forget(context.bucket_name()?);

@@ -7,7 +7,7 @@ use wire::om::TAGS;
 
 use crate::bucket::config::XmlConfigKind;
 use crate::protocol::error::S3Error;
-use crate::protocol::tags;
+use crate::protocol::object::tags;
 use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// Maximum number of tags of a bucket, as on AWS.

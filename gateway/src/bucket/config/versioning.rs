@@ -40,7 +40,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     let id_key = VersionIdKey::random();
     let task_context = context.clone();
     detached(async move {
-        let command = |bucket: AuthorizedBucket| {
+        let command = |bucket: AuthorizedBucket, attempt| {
             let task_context = &task_context;
             async move {
                 let make = |context| SetBucketVersioning {
@@ -49,7 +49,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
                     is_enabled,
                     id_key,
                 };
-                task_context.gateway.session.command(make).await
+                task_context.om(attempt).command(make).await
             }
         };
         task_context.with_bucket::<_, CallError, _>(command).await

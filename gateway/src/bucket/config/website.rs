@@ -10,8 +10,8 @@ use wire::om::ConfigKind;
 
 use crate::access::gateway::Gateway;
 use crate::bucket::config::XmlConfigKind;
+use crate::protocol::bucket_config::website::{self, Website};
 use crate::protocol::error::S3Error;
-use crate::protocol::website::{self, Website};
 use crate::protocol::xml::{XmlElement, XmlWriter};
 
 /// `?website` of a bucket.

@@ -35,16 +35,19 @@ use wire::om::{
 };
 use wire::status::{Failure, Status};
 
-use crate::access::listener::ListenerRight;
-use crate::access::permission::{AccessResource, AttemptError, AuthorizedBucket};
+use crate::access::details::hide_unreadable_changes;
+use crate::access::listener::{
+    ListenerRight, authorize_account_listener, authorize_listener, check_expiry,
+};
+use crate::access::permission::{AccessResource, Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::access::watch_polls::Fingerprints;
 use crate::body::request_body::BodySource;
 use crate::bucket::config::subscriptions::warn_of_unsent;
-use crate::bucket::watch::{POLL_PAUSE, poll_turn, read_changes};
+use crate::bucket::watch::{POLL_PAUSE, poll_permit, read_changes};
 use crate::limits::budget::{BudgetGrant, UNCHARGED_BYTES, guarded};
+use crate::protocol::bucket_config::notification::minio_filter;
 use crate::protocol::error::S3Error;
-use crate::protocol::notification::minio_filter;
 use crate::protocol::response::{HandlerResult, Response, ResponseBody};
 
 /// Maximum number of buckets in the stream of an account.
@@ -216,7 +219,7 @@ impl Listener {
         }
         let lines = self.read_next_bucket().await?;
         // The credentials may have ended during the wait.
-        self.context.check_expiry()?;
+        check_expiry(&self.context)?;
         if self.round.is_empty() {
             self.check_account()?;
         }
@@ -275,7 +278,7 @@ impl Listener {
     /// Updates the set of buckets that the stream follows.
     async fn find_buckets(&mut self) -> Result<(), S3Error> {
         let context = &self.context;
-        context.check_expiry()?;
+        check_expiry(context)?;
         if !self.is_of_account() {
             self.buckets.entry(context.bucket_name()?.clone()).or_default();
             return Ok(());
@@ -283,14 +286,14 @@ impl Listener {
 
         // OM confirms the caller's policies with this call.
         let owner = context.owner()?.id;
-        let _turn = poll_turn(context).await?;
-        let list = |authority| {
+        let _permit = poll_permit(context).await?;
+        let list = |authority, attempt| {
             let (owner, prefix, after) = (owner.clone(), String::new(), String::new());
             let request = ListBuckets { owner, prefix, after, max: BUCKETS_MAX, authority };
-            context.gateway.session.call(request)
+            context.om(attempt).call(request)
         };
         let page = context.with_authority(list).await??;
-        context.authorize_account_listener()?;
+        authorize_account_listener(context)?;
         if page.is_truncated {
             return Err(S3Error::invalid_request(format!(
                 "The account has more than {BUCKETS_MAX} buckets. Listen to one bucket."
@@ -320,7 +323,7 @@ impl Listener {
     fn check_account(&self) -> Result<(), S3Error> {
         if !self.is_of_account()
             || self.buckets.values().any(|position| position.cursor.is_some())
-            || self.context.authorize_account_listener()? == ListenerRight::Listening
+            || authorize_account_listener(&self.context)? == ListenerRight::Listening
         {
             return Ok(());
         }
@@ -337,7 +340,7 @@ impl Listener {
         if position.fingerprint.is_some() && fingerprint.is_some() {
             self.context.wait_for_rate_limit().await?;
         }
-        let _turn = poll_turn(&self.context).await?;
+        let _permit = poll_permit(&self.context).await?;
 
         // Nobody is refused by a cached configuration.
         let page = match self.read_page(&name, &position).await {
@@ -374,7 +377,7 @@ impl Listener {
         page.changes.retain(|change| {
             self.events.contains(&change.event) && change.key.as_str().ends_with(&self.suffix)
         });
-        self.context.hide_unreadable_changes(&page.bucket, &mut page.changes).await;
+        hide_unreadable_changes(&self.context, &page.bucket, &mut page.changes).await;
         for mut change in std::mem::take(&mut page.changes) {
             change.request = change.request.and_then(|request| self.shown_request(&page, request));
             let (last_ms, count) = self.last_record;
@@ -393,21 +396,21 @@ impl Listener {
     /// Reads what follows a position, if the caller may listen to the bucket.
     async fn read_page(&self, name: &BucketName, position: &Position) -> Result<Page, S3Error> {
         let context = &*self.context;
-        let read = |bucket: AuthorizedBucket| async move {
+        let read = |bucket: AuthorizedBucket, attempt| async move {
             let Position { cursor, listed_until, .. } = position.clone();
             if cursor.as_ref().is_some_and(|(id, _)| *id != bucket.info.id) {
                 // It was deleted, and a new one has its name.
                 return Err(S3Error::no_such_bucket(name.as_str()).into());
             }
-            let right = context.authorize_listener(&self.prefix, &bucket)?;
+            let right = authorize_listener(context, &self.prefix, &bucket)?;
             if let (Some(_), Some(after)) = (&cursor, &listed_until) {
-                let (changes, listed_until) = self.list_first_keys(&bucket, after).await?;
+                let (changes, listed_until) = self.list_first_keys(attempt, &bucket, after).await?;
                 let next = Position { cursor, listed_until, ..Position::default() };
                 return Ok(Page { bucket, right, changes, next, is_truncated: true });
             }
 
             let from = cursor.map(|(_, cursor)| cursor);
-            let page = read_changes(context, &bucket, &self.prefix, from, false).await?;
+            let page = read_changes(context, attempt, &bucket, &self.prefix, from, false).await?;
             let WatchPage::Changes { changes, next, is_truncated } = page else {
                 let message = "Events were dropped before the listener read them.";
                 return Err(S3Error::new(EXPIRED, StatusCode::GONE, message).into());
@@ -427,6 +430,7 @@ impl Listener {
     /// Returns a page of a new bucket's keys as changes, and its last key if more follow.
     async fn list_first_keys(
         &self,
+        attempt: Attempt<'_>,
         bucket: &AuthorizedBucket,
         after: &str,
     ) -> Result<(Vec<Change>, Option<String>), AttemptError> {
@@ -437,7 +441,7 @@ impl Listener {
             after: after.to_owned(),
             max: CHANGES_PER_PAGE as u32,
         };
-        let page = self.context.gateway.session.call(request).await?;
+        let page = self.context.om(attempt).call(request).await?;
 
         let change = |item| {
             let ListItem::Key(key, head) = item else { return None };

@@ -9,10 +9,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use wire::names::KeyName;
 use wire::om::{KeyHead, LookupKey, ObjectDetails, Rejection};
 
-use crate::access::permission::{AttemptError, AuthorizedBucket};
+use crate::access::details::hide_unreadable_versions;
+use crate::access::permission::{Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::RequestContext;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::version_id;
+use crate::protocol::object::ids::version_id;
 use crate::protocol::xml::XmlWriter;
 
 /// Maximum number of versions that a listing looks up at once.
@@ -37,14 +38,15 @@ pub(crate) fn is_wanted(context: &RequestContext) -> Result<bool, S3Error> {
 /// are no objects. If the result is shorter, the page must end after as many entries.
 pub(crate) async fn find(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     entries: Vec<Option<ListedVersion<'_>>>,
 ) -> Result<Vec<Option<ObjectDetails>>, AttemptError> {
-    let _turn = context.lookup_turn().await?;
+    let _permit = context.lookup_permit().await?;
     let bytes_max = DETAILS_BYTES * context.arguments.max_keys.unwrap_or_default() as usize;
     let (mut found, mut bytes) = (Vec::new(), 0);
     for group in entries.chunks(GROUP_ENTRIES) {
-        let mut details = find_group(context, bucket, group).await?;
+        let mut details = find_group(context, attempt, bucket, group).await?;
         // Only what is shown counts, or the end of a page would tell the size of the rest.
         for details in details.iter_mut().flatten() {
             details.settings.acl = None;
@@ -60,10 +62,12 @@ pub(crate) async fn find(
 
 async fn find_group(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     entries: &[Option<ListedVersion<'_>>],
 ) -> Result<Vec<Option<ObjectDetails>>, CallError> {
-    let lookups: Vec<_> = entries.iter().map(|entry| look_up(context, bucket, *entry)).collect();
+    let lookups: Vec<_> =
+        entries.iter().map(|entry| look_up(context, attempt, bucket, *entry)).collect();
     let mut found: Vec<_> = stream::iter(lookups).buffered(LOOKUPS_AT_ONCE).try_collect().await?;
 
     let id = |entry: &Option<ListedVersion>| {
@@ -77,20 +81,20 @@ async fn find_group(
             versions.push((key.as_str(), id.as_deref(), details));
         }
     }
-    context.hide_unreadable_versions(bucket, versions).await;
+    hide_unreadable_versions(context, bucket, versions).await;
     Ok(found)
 }
 
 /// Returns None if the version was deleted or replaced since it was listed.
 async fn look_up(
     context: &RequestContext,
+    attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
     entry: Option<ListedVersion<'_>>,
 ) -> Result<Option<ObjectDetails>, CallError> {
     let Some((key, head, _)) = entry else { return Ok(None) };
     let (bucket, key, version) = (bucket.reference.clone(), key.clone(), Some(head.name()));
-    match context.gateway.session.call(LookupKey { bucket, key, layout_from: None, version }).await
-    {
+    match context.om(attempt).call(LookupKey { bucket, key, layout_from: None, version }).await {
         Ok(found) => {
             let info = Some(found.info).filter(|info| info.head == *head);
             Ok(info.map(|info| ObjectDetails::new(head, &info.attributes, &info.settings)))

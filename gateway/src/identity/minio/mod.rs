@@ -40,8 +40,8 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_whole};
 use crate::config::MinioMode;
 use crate::protocol::error::{S3Error, clip};
+use crate::protocol::request::target::RequestTarget;
 use crate::protocol::response::{self, HandlerResult, Response, ResponseBody};
-use crate::protocol::target::RequestTarget;
 
 /// Number of entities that are read from OM in one call.
 const PAGE: u32 = 100;
@@ -184,9 +184,9 @@ impl<'a> RootCall<'a> {
     /// signing key of a former password.
     async fn confirm(context: &'a RequestContext) -> Result<Self, S3Error> {
         let call = Self::authorize(context)?;
-        let list = |authority| {
+        let list = |authority, attempt| {
             let (owner, prefix, after) = (call.account.clone(), String::new(), String::new());
-            context.gateway.session.call(ListBuckets { owner, prefix, after, max: 0, authority })
+            context.om(attempt).call(ListBuckets { owner, prefix, after, max: 0, authority })
         };
         context.with_authority(list).await??;
         Ok(call)
@@ -235,7 +235,7 @@ impl<'a> RootCall<'a> {
     }
 
     async fn om<C: OmCall>(&self, request: C) -> Result<C::Reply, S3Error> {
-        Ok(self.context.gateway.session.call(request).await?)
+        Ok(self.context.gateway.om_outside_retry_loop().call(request).await?)
     }
 
     /// Finds an entity. Fails if its name has another case, because MinIO would take it for a
@@ -295,8 +295,8 @@ impl<'a> RootCall<'a> {
         })
         .await?;
 
-        let send = |authority| {
-            self.context.gateway.session.call(ChangeEntities {
+        let send = |authority, attempt| {
+            self.context.om(attempt).call(ChangeEntities {
                 account: self.account.clone(),
                 changes: changes.clone(),
                 judged: None,

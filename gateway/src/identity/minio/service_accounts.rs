@@ -254,10 +254,10 @@ impl RootCall<'_> {
 
         let details = Vec::from_iter(edits.iter().map(KeyEdit::summary)).join(", ");
         self.context.update_log_fields(|log| log.details = Some(details));
-        let send = |authority| {
+        let send = |authority, attempt| {
             let edits = edits.iter().cloned().map(AccountEdit::Key).collect();
             let (account, actor) = (self.account.clone(), self.actor.clone());
-            self.context.gateway.session.call(ChangeAccount { account, edits, actor, authority })
+            self.context.om(attempt).call(ChangeAccount { account, edits, actor, authority })
         };
         Ok(self.context.with_authority(send).await??)
     }

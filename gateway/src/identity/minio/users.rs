@@ -110,7 +110,12 @@ impl RootCall<'_> {
         let expected = auth::sign_v2(&auth::SecretKey::new(secret.0.clone()), access_key);
         let (access_key, string_to_sign) = (access_key.to_owned(), access_key.to_owned());
         let sign = SignV2 { access_key, string_to_sign, token: None };
-        self.context.gateway.session.call(sign).await.is_ok_and(|it| it.signature == expected)
+        self.context
+            .gateway
+            .om_outside_retry_loop()
+            .call(sign)
+            .await
+            .is_ok_and(|it| it.signature == expected)
     }
 
     /// Returns those of a user's keys that are no service accounts.

@@ -9,9 +9,9 @@ use http::StatusCode;
 use tower::service_fn;
 
 use crate::access::gateway::Gateway;
+use crate::protocol::bucket_config::website::error_page;
 use crate::protocol::error::S3Error;
 use crate::protocol::response;
-use crate::protocol::website::error_page;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 use crate::service::layers::host::WebsiteBucket;

@@ -6,8 +6,8 @@ use futures_util::future::Either;
 use tower::service_fn;
 
 use crate::protocol::error::S3Error;
-use crate::protocol::head;
-use crate::protocol::target::{bucket_of_host, split_host};
+use crate::protocol::request::head;
+use crate::protocol::request::target::{bucket_of_host, split_host};
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
 use crate::service::localhost;

@@ -22,8 +22,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 
+use super::context::PolicyContext;
 use super::error::PolicyError;
-use super::key::{ConditionKey, KeyValues, PolicyContext};
+use super::key::{ConditionKey, KeyValues};
 use super::pattern::{MatchStyle, Pattern};
 use super::value::{ConditionValue, parse_bool, parse_number, parse_time};
 use super::work::WorkBudget;
@@ -463,9 +464,9 @@ pub(super) fn are_narrow(networks: &[IpNet]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::action::Action;
     use crate::policy::testing::question;
-    use crate::question::{AccessQuery, ListingArguments};
+    use crate::request::action::Action;
+    use crate::request::query::{AccessQuery, ListingArguments};
     use wire::om::KeySettings;
 
     fn condition(operator: &str, key: &str, wanted: &[&str]) -> Condition {

@@ -21,14 +21,16 @@
 use http::header::{REFERER, USER_AGENT};
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, DataKeyHolder, EntityKind, Permission, PrincipalKind, RetentionMode,
-    WebIdentity, WriteCondition, account_id,
+    WriteCondition, account_id,
 };
 
+use super::claim::{claim_of_session, is_claim, is_same_claim};
+use super::context::PolicyContext;
 use super::value::ConditionValue;
 use super::work::WorkBudget;
-use crate::action::{Action, ActionSet};
-use crate::question::{AccessQuery, Requester, ServiceCall};
-use crate::verified::SignatureScheme;
+use crate::request::action::{Action, ActionSet};
+use crate::request::query::{AccessQuery, Requester};
+use crate::signature::verified::SignatureScheme;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// What a listing without `max-keys` means.
@@ -142,57 +144,6 @@ const SETS_CLASS: [Action; 4] = [
 const WRITES: [Action; 2] = [Action::BypassGovernanceRetention, Action::PutObject];
 const LISTS: [Action; 2] = [Action::ListBucket, Action::ListBucketVersions];
 
-/// What conditions are judged by.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct PolicyContext<'a> {
-    /// The question.
-    pub(crate) question: &'a AccessQuery<'a>,
-    /// The canonical id of the bucket's owner.
-    pub(crate) owner: Option<&'a str>,
-    /// The call of another service than S3, if the question stands for one.
-    pub(crate) call: Option<&'a ServiceCall<'a>>,
-    /// Whether a statement must name an IAM user or role itself, and not only its account.
-    pub(crate) is_direct: bool,
-    /// Whether the statements are denials.
-    pub(crate) is_denial: bool,
-    /// Whether the statements are denials of a bucket policy.
-    pub(crate) is_bucket_denial: bool,
-    /// Whether the policy is the requester's own, and not that of a bucket or a trust policy.
-    pub(crate) is_own_policy: bool,
-    /// Whether the question is about a snapshot. A bucket's permissions for everybody then do not
-    /// count, and an object may be any version.
-    pub(crate) is_snapshot: bool,
-}
-
-impl<'a> PolicyContext<'a> {
-    pub(crate) fn new(question: &'a AccessQuery<'a>, owner: Option<&'a str>) -> Self {
-        Self {
-            question,
-            owner,
-            call: None,
-            is_direct: false,
-            is_denial: false,
-            is_bucket_denial: false,
-            is_own_policy: false,
-            is_snapshot: false,
-        }
-    }
-
-    /// Returns whether MinIO's reading of a policy counts. MinIO has no snapshots, so it can only
-    /// deny their actions.
-    pub(crate) fn has_minio_reading(&self) -> bool {
-        self.call.is_none() && (self.is_denial || !self.question.action.is_on_snapshots())
-    }
-
-    pub(crate) fn of_call(
-        question: &'a AccessQuery<'a>,
-        call: &'a ServiceCall<'a>,
-        owner: &'a str,
-    ) -> Self {
-        Self { call: Some(call), ..Self::new(question, Some(owner)) }
-    }
-}
-
 /// A condition key.
 #[derive(Debug, Clone)]
 pub(super) struct ConditionKey {
@@ -235,7 +186,7 @@ enum RequestAttribute {
     UserTag(String),
     TokenIssueTime,
     Provider,
-    /// A key of [`ServiceCall::values`].
+    /// A key of `ServiceCall::values`.
     OfCall(String),
     /// A claim of a provider's token, as `PROVIDER:CLAIM`.
     Claim(String),
@@ -864,18 +815,6 @@ impl ConditionKey {
     }
 }
 
-/// Returns whether a key has the form `PROVIDER:CLAIM`, such as `login.example.org/realm:sub`.
-fn is_claim(name: &str) -> bool {
-    let Some((provider, claim)) = name.rsplit_once(':') else { return false };
-    let host = provider.split([':', '/']).next().unwrap_or("");
-
-    // A host without a dot needs a port or a path, or it could be a misspelled service.
-    let mut rest = provider[host.len()..].chars();
-    let has_port_or_path =
-        matches!((rest.next(), rest.next()), (Some('/'), _) | (_, Some('0'..='9')));
-    (host.contains('.') || host == "localhost" || has_port_or_path) && !claim.is_empty()
-}
-
 /// Returns the values of the first key of a call of IAM or STS that `is_meant` accepts.
 fn values_of_call<'a>(
     context: &PolicyContext<'a>,
@@ -885,46 +824,12 @@ fn values_of_call<'a>(
     values_of_texts(&values.find(|(known, _)| is_meant(known))?.1)
 }
 
-/// Returns the web identity of the requester's session and the claim in `PROVIDER:CLAIM`, if the
-/// session began with a token of that provider.
-fn claim_of_session<'a, 'n>(
-    context: &PolicyContext<'a>,
-    name: &'n str,
-) -> Option<(&'a WebIdentity, &'n str)> {
-    let session = context.question.requester.user()?.principal.as_ref()?.session.as_ref()?;
-    let web = session.web_identity.as_ref()?;
-    let (provider, rest) = name.split_at_checked(web.provider.len())?;
-    let claim = rest.strip_prefix(':')?;
-
-    // In `HOST:PORT:CLAIM`, the provider is not `HOST`.
-    let is_port = claim.starts_with(|first: char| first.is_ascii_digit()) && claim.contains(':');
-    (is_same_provider(provider, &web.provider) && !is_port).then_some((web, claim))
-}
-
-/// Compares the names of two providers, `HOST/PATH`. As in every URL, only the host ignores case:
-/// `/staff` and `/STAFF` can be different realms with different users.
-fn is_same_provider(one: &str, other: &str) -> bool {
-    let path_of = |name: &'_ str| name.find('/').unwrap_or(name.len());
-    one.eq_ignore_ascii_case(other) && one[path_of(one)..] == other[path_of(other)..]
-}
-
 fn values_of_texts(texts: &[String]) -> Option<KeyValues<'_>> {
     match texts {
         [] => None,
         [value] => Some(KeyValues::One(ConditionValue::of_text(value))),
         values => Some(KeyValues::Many(values)),
     }
-}
-
-/// Returns whether a policy's key means a claim of the provider's token. Both are `PROVIDER:CLAIM`.
-/// Unlike other keys, claims have case, because users of some issuers can add a claim `Groups` to
-/// their tokens. A token never has `sub` and `aud` in another case.
-fn is_same_claim(of_token: &str, of_policy: &str, provider: &str) -> bool {
-    of_token.eq_ignore_ascii_case(of_policy)
-        && of_policy.get(..provider.len()).is_some_and(|named| is_same_provider(named, provider))
-        && of_token
-            .get(provider.len()..)
-            .is_some_and(|claim| matches!(claim, ":sub" | ":aud") || of_policy.ends_with(claim))
 }
 
 fn seconds(ms: u64) -> i64 {

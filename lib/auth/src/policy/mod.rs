@@ -12,7 +12,9 @@
 //!
 //! Not here: owners, ACLs and the order in which rules count (see `authorize`).
 
+mod claim;
 mod condition;
+mod context;
 mod error;
 mod json;
 mod key;
@@ -30,17 +32,16 @@ mod work;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use wire::om::{PolicyDialect, PrincipalBinding};
-
 use condition::{Condition, Dependence};
+pub(crate) use context::PolicyContext;
 pub use error::PolicyError;
-pub(crate) use key::PolicyContext;
 use minio::MinioStatement;
 use parse::PolicyKind;
 pub(crate) use parse::is_member_name;
 use statement::{ConditionMatch, NamedPrincipal, Statement};
 pub(crate) use statement::{Effect, session_of};
 pub use warning::PolicyWarning;
+use wire::om::{PolicyDialect, PrincipalBinding};
 pub(crate) use work::Batch;
 use work::{BatchBudget, WorkBudget};
 
@@ -385,7 +386,7 @@ fn is_public(statements: &[Statement]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::action::Action;
+    use crate::request::action::Action;
 
     fn policy(statement: &str) -> Policy {
         let text = format!(

@@ -36,9 +36,9 @@ use super::json::Json;
 use super::key::ConditionKey;
 use super::pattern::{MatchStyle, Pattern, like};
 use super::statement::{Effect, NamedPrincipal, PolicyElement, Resource, S3_ARN as ARN, Statement};
-use crate::action::{Action, ActionScope, ActionSet, CONTROL_ACTIONS};
 use crate::error::clip;
-use crate::question::ServiceCall;
+use crate::request::action::{Action, ActionScope, ActionSet, CONTROL_ACTIONS};
+use crate::request::query::ServiceCall;
 
 /// Maximum size of a policy in bytes, as on AWS.
 const POLICY_BYTES_MAX: usize = 20 * 1024;

@@ -15,7 +15,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::key::{ConditionKey, KeyValues, PolicyContext};
+use super::context::PolicyContext;
+use super::key::{ConditionKey, KeyValues};
 use super::work::WorkBudget;
 
 /// Assumed length of a variable's value, in characters. It is more than a policy may have passes,
@@ -431,8 +432,8 @@ fn shift_and<'a>(wanted: &[Option<char>], text: &'a str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::action::Action;
     use crate::policy::testing::context;
+    use crate::request::action::Action;
 
     fn matches(pattern: &str, style: MatchStyle, text: &str) -> bool {
         Pattern::parse(pattern, style, true).unwrap().matches(

@@ -5,11 +5,12 @@
 use wire::om::PrincipalBinding;
 
 use super::condition::{Condition, Dependence};
-use super::key::{ConditionKey, PolicyContext};
+use super::context::PolicyContext;
+use super::key::ConditionKey;
 use super::pattern::Pattern;
 use super::work::WorkBudget;
-use crate::action::{ActionScope, ActionSet};
-use crate::identity::UserIdentity;
+use crate::request::action::{ActionScope, ActionSet};
+use crate::request::identity::UserIdentity;
 
 /// The beginning of the ARNs of buckets and objects.
 pub(super) const S3_ARN: &str = "arn:aws:s3:::";

@@ -7,13 +7,13 @@ use wire::om::{
     DataKeyHolder, KeySettings, Permission, Retention, RetentionMode, StorageClass, WriteCondition,
 };
 
-use super::key::PolicyContext;
-use crate::action::Action;
-use crate::identity::UserIdentity;
-use crate::question::{
+use super::context::PolicyContext;
+use crate::request::action::Action;
+use crate::request::identity::UserIdentity;
+use crate::request::query::{
     AccessQuery, ListingArguments, ObjectAccessInfo, RequestProperties, Requester, WriteArguments,
 };
-use crate::verified::{SignatureInfo, SignatureScheme};
+use crate::signature::verified::{SignatureInfo, SignatureScheme};
 
 /// 2013-05-24T00:00:00Z
 const NOW_MS: u64 = 1_369_353_600_000;

@@ -6,8 +6,8 @@
 use std::fmt;
 
 use super::statement::{Effect, Statement};
-use crate::action::Action;
 use crate::error::clip;
+use crate::request::action::Action;
 
 /// Operations that people often take for actions, each with the action that it needs.
 const OPERATIONS: [(&str, Action); 19] = [

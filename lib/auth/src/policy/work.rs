@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::statement::ConditionMatch;
-use crate::action::Action;
+use crate::request::action::Action;
 
 /// Maximum number of steps of one evaluation, which is about a millisecond. It is enough to search
 /// the longest key for as many patterns as a policy may have.

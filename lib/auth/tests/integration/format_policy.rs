@@ -8,9 +8,11 @@ use std::collections::BTreeSet;
 use auth::Policy;
 
 /// The parser has no list of all that it accepts, so each word of its source is tried.
-const SOURCES: [&str; 4] = [
-    include_str!("../../src/action.rs"),
+const SOURCES: [&str; 6] = [
+    include_str!("../../src/request/action.rs"),
+    include_str!("../../src/policy/claim.rs"),
     include_str!("../../src/policy/condition.rs"),
+    include_str!("../../src/policy/context.rs"),
     include_str!("../../src/policy/key.rs"),
     include_str!("../../src/policy/parse.rs"),
 ];

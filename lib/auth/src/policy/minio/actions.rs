@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use super::glob;
-use crate::action::Action::{self, *};
 use crate::policy::work::WorkBudget;
+use crate::request::action::Action;
+use crate::request::action::Action::*;
 
 /// The actions that have the same name and meaning in MinIO.
 const SAME: [Action; 41] = [

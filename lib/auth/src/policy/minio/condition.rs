@@ -11,13 +11,14 @@ use http::request::Parts;
 use wire::om::PrincipalKind;
 
 use super::glob;
-use crate::action::Action;
 use crate::policy::condition::Condition;
-use crate::policy::key::{ConditionKey, KeyValues, PolicyContext};
+use crate::policy::context::PolicyContext;
+use crate::policy::key::{ConditionKey, KeyValues};
 use crate::policy::value::ConditionValue;
 use crate::policy::work::WorkBudget;
+use crate::request::action::Action;
+use crate::signature::verified::SignatureScheme;
 use crate::uri;
-use crate::verified::SignatureScheme;
 
 /// Steps of work that it takes to find a key.
 const LOOKUP_STEPS: usize = 32;
@@ -323,7 +324,7 @@ fn tags(
 /// Returns the value that the gateway applies, which may be in the query under any spelling.
 fn header(head: &Parts, name: &str) -> Option<String> {
     let sent = head.headers.get(name).map(|value| value.as_bytes().to_vec());
-    let value = sent.or_else(|| crate::canonical::hoisted_value(head, name))?;
+    let value = sent.or_else(|| crate::signature::canonical::hoisted_value(head, name))?;
     Some(String::from_utf8_lossy(&value).into_owned())
 }
 

@@ -21,12 +21,12 @@ pub(crate) mod only;
 use self::actions::ActionPatterns;
 use self::condition::{MinioCondition, substitute};
 use super::PolicyMatch;
+use super::context::PolicyContext;
 use super::json::Json;
-use super::key::PolicyContext;
 use super::statement::{ConditionMatch, Effect, S3_ARN, Statement};
 use super::work::WorkBudget;
-use crate::action::{Action, ActionScope, ActionSet};
-use crate::question::{AccessQuery, Requester};
+use crate::request::action::{Action, ActionScope, ActionSet};
+use crate::request::query::{AccessQuery, Requester};
 
 /// What MinIO reads in a statement.
 #[derive(Debug)]

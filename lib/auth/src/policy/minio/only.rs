@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use super::{MinioStatement, actions, has_unverified_variable};
-use crate::action::ActionSet;
 use crate::error::clip;
 use crate::policy::error::PolicyError;
 use crate::policy::json::Json;
 use crate::policy::statement::S3_ARN;
+use crate::request::action::ActionSet;
 
 /// Maximum size of a policy in bytes, as on MinIO.
 const POLICY_BYTES_MAX: usize = 20 << 10;

@@ -66,7 +66,7 @@ pub(crate) fn datanode_config(
 ) -> DatanodeConfig {
     let (defaults, address) = (DatanodeConfig::new(cluster.id), config.advertise.clone());
     DatanodeConfig {
-        keeps_room_for_shard: address.is_some() || config.disks.len() > 2,
+        reserves_shard_space: address.is_some() || config.disks.len() > 2,
         address,
         owner: node.id(),
         node: config.node.name.clone(),

@@ -7,12 +7,12 @@
 //! the recovered blocks does not find them again; the header survives a round trip.
 
 use anyhow::{Context, Result, ensure};
-use datanode::extent::{
+use datanode::format::extent::{
     ContainerHeader, ExtentHeader, ExtentTrailer, HEADER_BYTES, PAGE_BYTES, Salt, TRAILER_BYTES,
     decode_seal, encode_seal,
 };
-use datanode::layout::{LAYOUT_CURRENT, layout};
-use datanode::recovery::scan;
+use datanode::format::layout::{LAYOUT_CURRENT, layout};
+use datanode::format::recovery::scan;
 use uuid::Uuid;
 use wire::block::Replication;
 use wire::chunk::{BlockDigest, chunk_crc};

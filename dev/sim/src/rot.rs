@@ -20,8 +20,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use client::service::call_scm;
-use datanode::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES};
-use datanode::layout::layout;
+use datanode::format::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES};
+use datanode::format::layout::layout;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use rand::Rng;
@@ -97,7 +97,8 @@ impl ReplicaFile {
         };
         let whole = |at: usize, head: &ExtentHeader| {
             let file = self.disk.open(&self.name, OpenMode::Existing).ok()?;
-            let found = datanode::recovery::read_whole(&*file, &header, rules, head, at as u64);
+            let found =
+                datanode::format::recovery::read_whole(&*file, &header, rules, head, at as u64);
             let (found, data) = (found.ok()??, at + HEADER_BYTES);
             Some(WholeExtent {
                 extent: at..at + found.size as usize,

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use datanode::identity::IDENTITY_NAME;
+use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::DiskIo;
 use platform::fs;
 use uuid::Uuid;

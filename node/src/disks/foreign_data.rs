@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use datanode::identity::IDENTITY_NAME;
+use datanode::format::identity::IDENTITY_NAME;
 use platform::fs;
 
 use crate::config::{Config, STORE_NAMES};

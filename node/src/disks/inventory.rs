@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use consensus::ReplicaSummary;
-use datanode::identity::IDENTITY_NAME;
+use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::{DiskIo, LOST_AND_FOUND, OpenMode};
 use platform::fs;
 use wire::ids::ClusterId;

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use datanode::identity::IDENTITY_NAME;
+use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::LOST_AND_FOUND;
 use platform::fs;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use datanode::identity::IDENTITY_NAME;
+use datanode::format::identity::IDENTITY_NAME;
 use platform::fs;
 
 use super::inventory::is_empty;

@@ -28,9 +28,9 @@ pub struct DatanodeConfig {
     /// Number of bytes left free on the disk. They are for the index, so that deletion works on a
     /// full disk. At most 1/16 of a small disk.
     pub reserve_bytes: u64,
-    /// Whether the reserve also has room for shards, because erasure coding needs space before it
+    /// Whether the reserve also has space for shards, because erasure coding needs space before it
     /// frees any. Off, because a single disk is never coded.
-    pub keeps_room_for_shard: bool,
+    pub reserves_shard_space: bool,
     /// Size of the ballast in bytes. 16 MiB is enough for hundreds of deletion
     /// transactions. At most 1/64 of a small disk.
     pub ballast_bytes: u64,
@@ -66,7 +66,7 @@ impl DatanodeConfig {
             container_bytes_max: 5 << 30,
             growth_step: 64 << 20,
             reserve_bytes: 256 << 20,
-            keeps_room_for_shard: false,
+            reserves_shard_space: false,
             ballast_bytes: 16 << 20,
             index_cache_bytes: 16 << 20,
             open_files_max: 512,

@@ -88,7 +88,7 @@ pub enum OpenError {
          data is lost. Free {needed_mib} MiB and start again. If you cannot, delete that file: \
          the next start then reads all data on the disk to rebuild it"
     )]
-    NoRoomToSalvage {
+    NoSpaceToSalvage {
         /// The disk.
         disk: String,
         /// The size of the index in MiB.

@@ -76,7 +76,7 @@ pub(crate) fn rewrite_done(freed_bytes: u64) {
 }
 
 /// Counts pages found after a crash that are neither zero nor part of a block.
-pub(crate) fn suspect_pages(count: u64) {
+pub(crate) fn quarantined_pages(count: u64) {
     counter!("datanode_suspect_pages_total").increment(count);
 }
 

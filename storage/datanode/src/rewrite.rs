@@ -13,12 +13,12 @@
 //! that still hold it give up and are ordered again. Its readers go on in the old file.
 //!
 //! Only sealed replicas are rewritten. An open one is reported as full once it is mostly empty, or
-//! so large that a full disk would have no room to rewrite it. SCM then closes it.
+//! so large that a full disk would have no space to rewrite it. SCM then closes it.
 //!
 //! Invariants:
 //! * The old file is replaced only after every live block was read back from the new one.
-//! * A replica with damage or suspects is not rewritten, so no bytes that are left of a block are
-//!   dropped.
+//! * A replica with damage or quarantined extents is not rewritten, so no bytes that are left of a
+//!   block are dropped.
 //!
 //! Not here: punching holes (`deletion`), copies to other datanodes (`copy`).
 
@@ -34,16 +34,19 @@ use wire::ids::LocalId;
 use wire::scrub::REWRITE_WORKER;
 use wire::status::{Failure, Status};
 
-use crate::container::{Container, ContainerInner, RemovedFile, file_name};
+use crate::block::read::{RUN_CHUNKS, StoredBlockReader};
+use crate::context::DatanodeContext;
+use crate::disk::container::{Container, ContainerInner, RemovedFile};
+use crate::disk::space::{SpaceClaim, SpaceUse};
 use crate::error::BlockError;
-use crate::extent::{ExtentHeader, ExtentTrailer, PAGE_BYTES, encode_crcs, encode_seal};
-use crate::extent_check::ExtentCheck;
-use crate::index::{DiskRow, Extent, IndexBatch};
+use crate::format::extent::{
+    Extent, ExtentHeader, ExtentTrailer, PAGE_BYTES, encode_crcs, encode_seal,
+};
+use crate::format::extent_check::ExtentCheck;
+use crate::format::file_names::file_name;
+use crate::index::{DiskRow, IndexBatch};
 use crate::metrics;
-use crate::node::DatanodeInner;
-use crate::read::{RUN_CHUNKS, StoredBlockReader};
-use crate::rewrite_recovery::{no_rewrite, rewrite_name};
-use crate::space::{SpaceClaim, SpaceUse};
+use crate::startup::rewrite_recovery::{no_rewrite, rewrite_name};
 
 /// The rest between two searches for a replica to rewrite.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +67,7 @@ fn is_mostly_dead(state: &ContainerInner, minimum: u64) -> bool {
 }
 
 /// Returns the number of free bytes that a rewrite needs.
-fn room_needed(state: &ContainerInner) -> u64 {
+fn space_needed(state: &ContainerInner) -> u64 {
     state.live_bytes() + state.block_count * ROW_BYTES
 }
 
@@ -77,8 +80,8 @@ fn is_rewritable(state: &ContainerInner) -> bool {
         && state.in_flight.is_empty()
         && state.recent.is_empty()
         && !state.is_unhealthy()
-        && state.suspect_pages == 0
-        && state.suspects.is_empty()
+        && state.quarantined_pages == 0
+        && state.quarantined.is_empty()
 }
 
 /// The worker that rewrites replicas, one at a time.
@@ -88,15 +91,15 @@ pub(crate) struct Rewriter {
 }
 
 impl Worker for Rewriter {
-    type Owner = DatanodeInner;
+    type Owner = DatanodeContext;
 
-    fn spec(&self, _: &DatanodeInner) -> Spec {
+    fn spec(&self, _: &DatanodeContext) -> Spec {
         Spec { retry_interval: RETRY_INTERVAL, ..Spec::new(REWRITE_WORKER, "bytes", INTERVAL) }
     }
 
-    async fn turn(&mut self, node: &Arc<DatanodeInner>) -> Result<Progress, Failure> {
+    async fn turn(&mut self, node: &Arc<DatanodeContext>) -> Result<Progress, Failure> {
         if self.current.is_some() {
-            node.disk.share.wait_for_turn(TURN_BYTES).await;
+            node.disk.throttle.wait_for_turn(TURN_BYTES).await;
         }
         let (node, mut current) = (node.clone(), self.current.take());
         let turn = task::spawn_blocking(move || {
@@ -111,9 +114,12 @@ impl Worker for Rewriter {
 }
 
 /// Begins a rewrite or takes the next step of the `current` one. Blocking.
-fn take_turn(node: &DatanodeInner, current: &mut Option<Rewrite>) -> Result<Progress, BlockError> {
+fn take_turn(
+    node: &DatanodeContext,
+    current: &mut Option<Rewrite>,
+) -> Result<Progress, BlockError> {
     let more = |done| Progress { has_more: true, ..Progress::done(done) };
-    let best = survey(node);
+    let best = pick_candidate(node);
     let Some(mut rewrite) = current.take() else {
         *current = find_removed(node).or(best).map(Rewrite::begin).transpose()?;
         return Ok(Progress { has_more: current.is_some(), ..Progress::done(0) });
@@ -136,29 +142,29 @@ fn take_turn(node: &DatanodeInner, current: &mut Option<Rewrite>) -> Result<Prog
 }
 
 /// Returns a replica whose file was removed, if one can be saved now.
-fn find_removed(node: &DatanodeInner) -> Option<Arc<Container>> {
+fn find_removed(node: &DatanodeContext) -> Option<Arc<Container>> {
     let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
     containers.into_iter().find(|container| {
         let state = container.state.lock();
         let is_due = state.removed == Some(RemovedFile::Open) && is_rewritable(&state);
-        let needed = room_needed(&state);
+        let needed = space_needed(&state);
         drop(state);
 
         let disk = &container.disk;
         is_due
             && !disk.is_failed()
-            && disk.available_for(SpaceUse::Replacement).is_ok_and(|room| needed <= room)
+            && disk.available_for(SpaceUse::Replacement).is_ok_and(|available| needed <= available)
     })
 }
 
 /// Has open replicas closed where that is due. Returns the sealed one whose rewrite frees the most,
-/// among those for which there is room.
-fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
+/// among those for which there is space.
+fn pick_candidate(node: &DatanodeContext) -> Option<Arc<Container>> {
     let disk = &node.disk;
     if disk.can_punch || disk.is_failed() {
         return None;
     }
-    let room = disk.available_for(SpaceUse::Replacement).ok()?;
+    let available = disk.available_for(SpaceUse::Replacement).ok()?;
 
     let (mut best, mut best_bytes) = (None, 0);
     for container in node.all_containers() {
@@ -172,7 +178,7 @@ fn survey(node: &DatanodeInner) -> Option<Arc<Container>> {
         let is_candidate = is_rewritable(&state)
             && state.fetches == 0
             && is_mostly_dead(&state, FREED_BYTES_MIN)
-            && room_needed(&state) <= room;
+            && space_needed(&state) <= available;
         if is_candidate && state.dead_bytes() > best_bytes {
             (best, best_bytes) = (Some(container.clone()), state.dead_bytes());
         }
@@ -213,7 +219,7 @@ impl Rewrite {
         let (id, disk) = (old.id(), old.disk.clone());
         let (old_end, deletion_done, needed_bytes) = {
             let state = old.state.lock();
-            (state.next_offset, state.deletion_done, room_needed(&state))
+            (state.next_offset, state.deletion_done, space_needed(&state))
         };
         let space = disk.claim(SpaceUse::Replacement, needed_bytes)?;
         let mut blocks: Vec<_> = indexed_blocks(&old)?.into_iter().collect();
@@ -353,7 +359,7 @@ impl Rewrite {
 
     /// Puts the new file in the place of the old one. Does nothing while the replica is being sent
     /// to another datanode, or if it has changed.
-    fn install(&mut self, node: &DatanodeInner) -> Result<(), BlockError> {
+    fn install(&mut self, node: &DatanodeContext) -> Result<(), BlockError> {
         let old = self.old.clone();
         let (id, disk) = (old.id(), &old.disk);
         let old_file = old.file()?;
@@ -399,7 +405,7 @@ impl Rewrite {
         let batch = IndexBatch {
             purge: vec![id],
             put_blocks: kept.iter().map(|block| (id, block.local, block.to)).collect(),
-            put_intents: deleted.iter().map(|block| (id, block.local, block.to)).collect(),
+            put_pending_punches: deleted.iter().map(|block| (id, block.local, block.to)).collect(),
             put_containers: vec![(id, new.row(&new.state.lock(), None))],
             put_disk_rows: vec![DiskRow::Rewrite.with(&Some((id, self.end)))],
             ..IndexBatch::default()

@@ -59,8 +59,8 @@ pub struct ScmConfig {
     /// Number of nodes with which a new store is started. Its erasure code is not recorded before
     /// their disks have registered. Only the value at the first start counts. 1.
     pub initial_nodes: usize,
-    /// Maximum number of containers judged in one step. 512 take about 10 ms, and heartbeats wait
-    /// meanwhile. The audit judges half as many in each heartbeat interval.
+    /// Maximum number of containers evaluated in one step. 512 take about 10 ms, and heartbeats
+    /// wait meanwhile. The audit evaluates half as many in each heartbeat interval.
     pub scan_batch_size: usize,
     /// Interval between new block token keys. 24 h, so that a stolen key is not useful for long.
     pub token_key_rotation_ms: u64,

@@ -308,7 +308,7 @@ impl<R: Rows> OrderWriter<'_, R> {
         let (fleet, datanode) = (self.cluster.fleet, self.datanode);
         let Some(node) = fleet.node(datanode) else { return Ok(()) };
 
-        for replica_id in node.suspects() {
+        for replica_id in node.unchecked_replicas() {
             let (id, generation) = replica_id;
             let Some(row) = container(self.rows, id)? else {
                 // A later leader may have opened a container that this view does not know. So
@@ -322,7 +322,7 @@ impl<R: Rows> OrderWriter<'_, R> {
 
             let there = row.on(datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
-            // A replica stays a suspect until it is sealed. Its container may be closed while it is
+            // A replica stays unchecked until it is sealed. Its container may be closed while it is
             // away, and it does not report again when it is back.
             if let Some(replica) = there.filter(|_| is_ours)
                 && replica.state == ReplicaState::Valid
@@ -364,7 +364,7 @@ impl<R: Rows> OrderWriter<'_, R> {
                 .is_some_and(|stored| stored.generation <= generation);
             match report.map(|report| report.condition) {
                 None | Some(ReplicaCondition::Dropped) => self.orders.stale.push(replica_id),
-                // It stays a suspect until it is listed.
+                // It stays unchecked until it is listed.
                 Some(_) if !row.is_retired() && is_readable => {
                     let report =
                         report.filter(|_| self.orders.unlisted.len() < HEARTBEAT_UNLISTED_MAX);
@@ -412,10 +412,10 @@ pub(crate) fn note_orders(
     // Old orders are either done or will be repeated. Forgetting them keeps the records small.
     node.trim_orders(now_ns);
     for replica_id in orders.cleared.iter().chain(&orders.never_opened) {
-        node.clear_suspect(*replica_id);
+        node.record_checked(*replica_id);
     }
     for replica_id in &orders.stale {
-        node.clear_suspect(*replica_id);
+        node.record_checked(*replica_id);
         node.forget(*replica_id);
     }
 

@@ -1,4 +1,4 @@
-//! Judges placements by the disks, nodes and racks that hold the replicas.
+//! Evaluates placements by the disks, nodes and racks that hold the replicas.
 //!
 //! [`Topology::spread`] is the one function that does so. New containers, copies, drops,
 //! the balancer and status all ask it.
@@ -73,7 +73,7 @@ impl ShardCounts<'_> {
     }
 
     /// Whether a datanode's failure domain may hold one more.
-    pub(crate) fn has_room(&self, id: DatanodeId, replication: Replication) -> bool {
+    pub(crate) fn can_place(&self, id: DatanodeId, replication: Replication) -> bool {
         self.count(self.topology.domain, id) < per_domain_max(replication)
     }
 }
@@ -105,14 +105,14 @@ impl<'a> Topology<'a> {
         Spread { racks, nodes, disks }
     }
 
-    /// Returns a function that gives the spread of `holders` together with one more datanode.
+    /// Returns a function that gives the spread of `locations` together with one more datanode.
     pub(crate) fn spread_with(
         self,
-        holders: &[DatanodeId],
+        locations: &[DatanodeId],
     ) -> impl Fn(DatanodeId) -> Spread + use<'a> {
-        let before = self.spread(holders.iter().copied());
+        let before = self.spread(locations.iter().copied());
         let taken: [Vec<_>; 3] = FailureDomain::ALL
-            .map(|kind| holders.iter().map(|id| self.domain_of(kind, *id)).collect());
+            .map(|kind| locations.iter().map(|id| self.domain_of(kind, *id)).collect());
         move |added| {
             let [disks, nodes, racks] = std::array::from_fn(|at| {
                 let kind = FailureDomain::ALL[at];
@@ -149,34 +149,35 @@ impl<'a> Topology<'a> {
         disks.map(|disks| disks.min(per_domain_max(replication))).sum()
     }
 
-    /// Counts the shards that `holders` have in each domain.
-    pub(crate) fn shard_counts(self, holders: &[DatanodeId]) -> ShardCounts<'a> {
+    /// Counts the shards that `locations` have in each domain.
+    pub(crate) fn shard_counts(self, locations: &[DatanodeId]) -> ShardCounts<'a> {
         let mut counts = BTreeMap::new();
-        for (kind, id) in holders.iter().flat_map(|id| FailureDomain::ALL.map(|kind| (kind, *id))) {
+        for (kind, id) in locations.iter().flat_map(|id| FailureDomain::ALL.map(|kind| (kind, *id)))
+        {
             *counts.entry((kind, self.domain_of(kind, id))).or_default() += 1;
         }
         ShardCounts { topology: self, counts }
     }
 
-    /// Whether a datanode is in another failure domain than all `holders`.
-    pub(crate) fn is_apart(self, holders: &[DatanodeId], id: DatanodeId) -> bool {
+    /// Whether a datanode is in another failure domain than all `locations`.
+    pub(crate) fn is_apart(self, locations: &[DatanodeId], id: DatanodeId) -> bool {
         let domain = self.domain_of(self.domain, id);
-        holders.iter().all(|holder| self.domain_of(self.domain, *holder) != domain)
+        locations.iter().all(|location| self.domain_of(self.domain, *location) != domain)
     }
 
-    /// Returns the kinds of domain of which `holders` are in too few, if they should have `target`
-    /// replicas. A kind that is wider than the failure domain counts only if `others` offer a
-    /// second domain of it.
+    /// Returns the kinds of domain of which `locations` are in too few, if they should have
+    /// `target` replicas. A kind that is wider than the failure domain counts only if `others`
+    /// offer a second domain of it.
     pub(crate) fn lacking(
         self,
-        holders: &[DatanodeId],
+        locations: &[DatanodeId],
         target: usize,
         others: impl Iterator<Item = DatanodeId> + Clone,
     ) -> Vec<FailureDomain> {
-        let spread = self.spread(holders.iter().copied());
-        let wanted = holders.len().min(target);
+        let spread = self.spread(locations.iter().copied());
+        let wanted = locations.len().min(target);
         let has_second = |kind| {
-            let sole = self.domain_of(kind, holders[0]);
+            let sole = self.domain_of(kind, locations[0]);
             // Only a named rack is a reason to leave a rack.
             let is_named =
                 |domain| kind != FailureDomain::Rack || matches!(domain, DomainId::Rack(_));
@@ -223,10 +224,10 @@ pub(crate) mod tests {
         (1..).map(id).zip(places.split(' ').map(row)).collect()
     }
 
-    fn lacking(domain: FailureDomain, places: &str, holders: &[u128]) -> Vec<FailureDomain> {
+    fn lacking(domain: FailureDomain, places: &str, locations: &[u128]) -> Vec<FailureDomain> {
         let nodes = &rows(places);
-        let holders: Vec<_> = holders.iter().copied().map(id).collect();
-        Topology { domain, nodes }.lacking(&holders, 3, nodes.keys().copied())
+        let locations: Vec<_> = locations.iter().copied().map(id).collect();
+        Topology { domain, nodes }.lacking(&locations, 3, nodes.keys().copied())
     }
 
     #[test]
@@ -274,7 +275,8 @@ pub(crate) mod tests {
     #[test]
     fn more_racks_do_not_make_up_for_fewer_nodes() {
         let nodes = &rows("a@x b@x c@x d@y d@y");
-        let spread = |holders: [u128; 3]| Topology { domain: Disk, nodes }.spread(holders.map(id));
+        let spread =
+            |locations: [u128; 3]| Topology { domain: Disk, nodes }.spread(locations.map(id));
         assert!(spread([1, 4, 5]).is_worse_than(spread([1, 2, 3])));
         assert!(spread([1, 2, 3]).is_worse_than(spread([1, 4, 5])));
         assert!(!spread([1, 2, 4]).is_worse_than(spread([2, 3, 5])));

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `block` | those whose rows no longer give their count and their sum of digests |
 //! | `container` | those without a row |
-//! | `intent`, `deleted`, `suspect` | those that are not settled, or have suspects |
+//! | `intent`, `deleted`, `suspect` | those that are not settled, or have quarantined extents |
 //! | `disk` | one that is being rewritten |
 //!
 //! Invariant: whatever is lost would also be lost with the whole index.
@@ -22,8 +22,8 @@ use redb::{Key, TableDefinition, TableHandle, Value, WriteTransaction};
 use wire::ids::{ContainerId, LocalId};
 
 use super::{
-    BLOCK, CONTAINER, DELETED, DISK, DiskRow, INTENT, Index, IndexBatch, IndexError, SUSPECT,
-    TOMBSTONE, decode_extent, fail, prefer_io_error,
+    BLOCK, CONTAINER, DELETED, DISK, DiskRow, Index, IndexBatch, IndexError, PENDING_PUNCH,
+    QUARANTINE, TOMBSTONE, decode_extent, fail, prefer_io_error,
 };
 
 /// The number of blocks of a container, and the wrapping sum of their digests.
@@ -50,10 +50,10 @@ impl Index {
         for (id, row) in self.containers()? {
             let found = totals.remove(&id).unwrap_or_default();
             let is_whole = row.is_some_and(|row| {
-                let has_other_rows = !row.is_settled || row.suspect_pages > 0;
+                let has_other_rows = !row.is_settled || row.quarantined_pages > 0;
                 found == (row.block_count, row.digest_sum)
                     && !(has_other_rows
-                        && has_lost(&[INTENT.name(), DELETED.name(), SUSPECT.name()]))
+                        && has_lost(&[PENDING_PUNCH.name(), DELETED.name(), QUARANTINE.name()]))
             });
             batch.purge.extend((!is_whole).then_some(id));
         }
@@ -117,7 +117,7 @@ fn has_right_widths(table: &str, rows: &[RawRow<'_>]) -> bool {
             })
     }
 
-    [BLOCK, INTENT, SUSPECT].into_iter().all(|it| fits(it, table, rows))
+    [BLOCK, PENDING_PUNCH, QUARANTINE].into_iter().all(|it| fits(it, table, rows))
         && fits(CONTAINER, table, rows)
         && fits(DELETED, table, rows)
         && fits(TOMBSTONE, table, rows)
@@ -150,7 +150,9 @@ fn insert_rows(txn: &WriteTransaction, table: &str, rows: &[RawRow<'_>]) -> Resu
         Ok(())
     }
 
-    [BLOCK, INTENT, SUSPECT].into_iter().try_for_each(|it| insert(txn, it, table, rows))?;
+    [BLOCK, PENDING_PUNCH, QUARANTINE]
+        .into_iter()
+        .try_for_each(|it| insert(txn, it, table, rows))?;
     insert(txn, CONTAINER, table, rows)?;
     insert(txn, DELETED, table, rows)?;
     insert(txn, TOMBSTONE, table, rows)?;

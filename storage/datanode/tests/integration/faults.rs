@@ -120,7 +120,7 @@ fn an_index_that_cannot_be_read_is_not_made_again() {
 }
 
 #[test]
-fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
+fn a_crash_leaves_quarantined_extents_that_are_no_damage_and_go_with_their_id() {
     let mut seen = 0;
     for seed in 0..12 {
         simulated(seed, async {
@@ -147,14 +147,14 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
 
             let header_at = 8192 + 8192;
             let has_header = bytes.len() > header_at && bytes[header_at..].starts_with(b"FzBlock1");
-            // A head, the whole block, its run and an end. The suspect is only named.
+            // A head, the whole block, its run and an end. The quarantined extent is only named.
             assert_eq!(node.fetch(1).await, Ok(4 + usize::from(has_header)));
             if !has_header {
                 return;
             }
             seen += 1;
 
-            // The suspect is remembered, so its space is freed after a restart too.
+            // The quarantined extent is remembered, so its space is freed after a restart too.
             node.restart(true).await;
 
             let delete = DatanodeAction::DeleteBlocks {
@@ -178,7 +178,7 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
 }
 
 #[test]
-fn deletions_out_of_turn_and_without_room_change_nothing() {
+fn deletions_out_of_turn_and_without_space_change_nothing() {
     simulated(2, async {
         let node = TestDatanode::new().await;
         let first = node.write(1, 1, &pattern(1, 9000)).await.unwrap();
@@ -489,7 +489,8 @@ fn commands_for_what_was_never_here_end() {
         assert_eq!((report.block_count, report.generation), (0, Generation(1)));
         assert_eq!(node.write(1, 1, b"late").await.unwrap_err().status, Status::Refused);
 
-        // Ids that were deleted before the first block arrived stay barred. Others may be written.
+        // Ids that were deleted before the first block arrived stay unwritable. Others may be
+        // written.
         node.command(
             2,
             DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(5)], purged: 0 },

@@ -1,10 +1,10 @@
 //! Committed bytes of each released layout must still decode, and encode to the same bytes.
 
-use datanode::extent::{
+use datanode::format::extent::{
     ContainerHeader, ExtentHeader, ExtentTrailer, Salt, Seal, decode_seal, encode_seal,
     extent_bytes,
 };
-use datanode::identity::{Identity, IdentityError};
+use datanode::format::identity::{Identity, IdentityError};
 use wire::block::Replication;
 use wire::chunk::BlockDigest;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};

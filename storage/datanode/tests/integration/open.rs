@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use datanode::identity::Identity;
+use datanode::format::identity::Identity;
 use datanode::{Datanode, DatanodeConfig, OpenError};
 use wire::ids::{ClusterId, DatanodeId};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use datanode::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES};
+use datanode::format::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES};
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -86,9 +86,9 @@ async fn assert_readable(node: &TestDatanode, entry: &BlockEntry) {
     assert!(read == pattern(entry.block.local.0, LENGTH));
 }
 
-/// Returns the index `into` with the suspects of the index `from`.
-fn with_suspects(into: &[u8], from: &[u8]) -> Vec<u8> {
-    const SUSPECT: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("suspect");
+/// Returns the index `into` with the quarantined extents of the index `from`.
+fn with_quarantined(into: &[u8], from: &[u8]) -> Vec<u8> {
+    const QUARANTINE: TableDefinition<'_, (u64, u64), &[u8]> = TableDefinition::new("suspect");
     let dir = tempfile::tempdir().unwrap();
     let [into, from] = [("into", into), ("from", from)].map(|(name, bytes)| {
         std::fs::write(dir.path().join(name), bytes).unwrap();
@@ -96,9 +96,9 @@ fn with_suspects(into: &[u8], from: &[u8]) -> Vec<u8> {
     });
 
     let (write, read) = (into.begin_write().unwrap(), from.begin_read().unwrap());
-    let suspects = read.open_table(SUSPECT).unwrap();
-    let (key, value) = suspects.first().unwrap().expect("the torn write is a suspect");
-    write.open_table(SUSPECT).unwrap().insert(key.value(), value.value()).unwrap();
+    let quarantined = read.open_table(QUARANTINE).unwrap();
+    let (key, value) = quarantined.first().unwrap().expect("the torn write is a suspect");
+    write.open_table(QUARANTINE).unwrap().insert(key.value(), value.value()).unwrap();
     write.commit().unwrap();
     drop(into);
     std::fs::read(dir.path().join("into")).unwrap()
@@ -149,7 +149,7 @@ fn a_new_index_finds_a_block_inside_a_torn_extent() {
 }
 
 #[test]
-fn a_suspect_is_punched_only_up_to_a_block_inside_it() {
+fn a_quarantined_extent_is_punched_only_up_to_a_block_inside_it() {
     simulated(3, async {
         // A legacy index can have both.
         let (mut node, inside) = with_block_in_torn_extent().await;
@@ -157,7 +157,7 @@ fn a_suspect_is_punched_only_up_to_a_block_inside_it() {
         node.disk.damage(NAME, offset_of(&node, 2), &[0; HEADER_BYTES]);
         rebuild_index(&mut node).await;
         stop(&node).await;
-        set_file(&node, INDEX, &with_suspects(&with_block, &node.disk.contents(INDEX).unwrap()));
+        set_file(&node, INDEX, &with_quarantined(&with_block, &node.disk.contents(INDEX).unwrap()));
         set_file(&node, NAME, &bytes);
         let (start, end) = (offset_of(&node, 1) as usize, offset_of(&node, 2) as usize);
         node.reopen().await;

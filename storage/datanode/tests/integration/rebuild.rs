@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datanode::extent::{
-    ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, encode_crcs,
+use datanode::format::extent::{
+    ContainerHeader, Extent, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, encode_crcs,
 };
-use datanode::layout::{ContainerLayout, layout};
-use datanode::recovery::{ContainerScan, scan};
+use datanode::format::layout::{ContainerLayout, layout};
+use datanode::format::recovery::{ContainerScan, scan};
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use proptest::prelude::*;
@@ -103,7 +103,7 @@ fn build(lengths: &[(usize, usize)]) -> ContainerImage {
 }
 
 /// Checks that each block found is what was written.
-fn check_found(image: &ContainerImage, bytes: &[u8], found: &BTreeMap<LocalId, datanode::Extent>) {
+fn check_found(image: &ContainerImage, bytes: &[u8], found: &BTreeMap<LocalId, Extent>) {
     for (local, extent) in found {
         let (offset, _, data) = &image.blocks[&local.0];
         assert_eq!((extent.offset as usize, extent.length as usize), (*offset, data.len()));
@@ -189,10 +189,10 @@ proptest! {
             let before = &image.bytes[*offset..offset + size];
             let Some(now) = bytes.get(*offset..offset + size) else { continue };
             prop_assert!(now != before, "block {local} is whole and was not found");
-            // Of a block whose pages are all zero nothing is left that could be suspect.
+            // Of a block whose pages are all zero nothing is left that could be quarantined.
             let has_rest = now.iter().any(|byte| *byte != 0);
             prop_assert!(
-                scanned.suspect_pages > 0 || !has_rest,
+                scanned.quarantined_pages > 0 || !has_rest,
                 "block {local} is lost without a suspect page"
             );
         }
@@ -200,11 +200,11 @@ proptest! {
 }
 
 #[test]
-fn an_untouched_file_gives_all_blocks_and_no_suspects() {
+fn an_untouched_file_gives_all_blocks_and_no_quarantined_extents() {
     let image = build(&[(1, 0), (4096, 0), (65_536, 0), (65_537, 0), (10, 500_000), (300_000, 1)]);
     let scanned = scan_bytes(&image.bytes, &header(1));
     assert_eq!(scanned.found.len(), 6);
-    assert_eq!(scanned.suspect_pages, 0);
+    assert_eq!(scanned.quarantined_pages, 0);
     assert_eq!(scanned.end as usize, image.bytes.len() - 16 * PAGE_BYTES as usize);
     check_found(&image, &image.bytes, &scanned.found);
 }
@@ -218,7 +218,7 @@ fn every_torn_page_of_an_extent_is_noticed() {
         bytes[page..page + PAGE_BYTES as usize].fill(0);
         let scanned = scan_bytes(&bytes, &header(1));
         assert!(scanned.found.is_empty(), "page at {page}");
-        assert_eq!(scanned.suspect_pages, (size / PAGE_BYTES as usize) as u64 - 1);
+        assert_eq!(scanned.quarantined_pages, (size / PAGE_BYTES as usize) as u64 - 1);
     }
 }
 
@@ -228,7 +228,7 @@ fn the_unwritten_rest_of_a_torn_extent_is_not_free() {
     let (offset, size, _) = image.blocks[&10];
     image.bytes[offset + PAGE_BYTES as usize..].fill(0);
     let scanned = scan_bytes(&image.bytes, &header(1));
-    assert_eq!((scanned.suspects.len(), scanned.end as usize), (1, offset + size));
+    assert_eq!((scanned.quarantined.len(), scanned.end as usize), (1, offset + size));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn bytes_of_a_former_file_or_of_another_place_do_not_pass() {
     let image = build(&[(5000, 0), (100_000, 0)]);
     let scanned = scan_bytes(&image.bytes, &header(2));
     assert!(scanned.found.is_empty());
-    assert!(scanned.suspect_pages > 0);
+    assert!(scanned.quarantined_pages > 0);
 
     // The same bytes one page further on, as after a misdirected write.
     let mut moved = header(1).encode();
@@ -271,7 +271,7 @@ fn data_that_imitates_extents_does_not_pass() {
     bytes[start..start + page].fill(0);
     let torn = scan_bytes(&bytes, &mine);
     assert!(torn.found.is_empty());
-    assert!(torn.suspect_pages >= 20);
+    assert!(torn.quarantined_pages >= 20);
 }
 
 #[test]
@@ -288,7 +288,7 @@ fn known_extents_are_stepped_over_and_never_overlapped() {
     let inside = [(*offset as u64 + PAGE_BYTES, PAGE_BYTES)];
     let scanned = scan(&*file_of(&image.bytes), &header(1), rules(), 0, &inside).unwrap();
     assert!(!scanned.found.contains_key(&LocalId(11)));
-    assert!(scanned.suspect_pages > 0);
+    assert!(scanned.quarantined_pages > 0);
 }
 
 #[test]

@@ -3,10 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::harness::{TestDatanode, pattern, position_of, simulated};
-use crate::{copy, rebuild, scrub};
 use client::service::DatanodeService;
-use datanode::extent::ContainerHeader;
+use datanode::format::extent::ContainerHeader;
 use futures_util::StreamExt;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
@@ -14,6 +12,9 @@ use wire::block::BlockEntry;
 use wire::chunk::{BlockDigest, ChunkRun};
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
+
+use crate::harness::{TestDatanode, pattern, position_of, simulated};
+use crate::{copy, rebuild, scrub};
 
 const FILE: &str = "0000000000000001.container";
 const MIB: usize = 1 << 20;

@@ -367,7 +367,7 @@ async fn a_full_container_refuses_and_says_so() {
 
 #[tokio::test]
 async fn replicas_that_may_be_coded_are_full_at_their_share_of_the_disk() {
-    let node = TestDatanode::with(|config| config.keeps_room_for_shard = true).await;
+    let node = TestDatanode::with(|config| config.reserves_shard_space = true).await;
     let run = ChunkRun::new(Bytes::from(vec![7; 1 << 20]));
     let write = async |container, local, replication| {
         let mut request = node.write_request(container, local, 1 << 20);

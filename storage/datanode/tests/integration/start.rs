@@ -99,7 +99,7 @@ fn try_open(node: &TestDatanode) -> Result<Datanode, OpenError> {
 }
 
 #[test]
-fn a_salvage_without_room_names_the_file_and_the_way_out() {
+fn a_salvage_without_space_names_the_file_and_the_way_out() {
     simulated(1, async {
         let (mut node, entries) = sealed(3, 40).await;
         stop(&node).await;
@@ -135,8 +135,8 @@ fn a_bad_leaf_has_only_its_containers_read() {
     });
 }
 
-/// Damages the leaf of this number in an index that has an intent and a tombstone. Returns whether
-/// the deleted block came back, or `None` if there is no such leaf.
+/// Damages the leaf of this number in an index that has a pending punch and a tombstone. Returns
+/// whether the deleted block came back, or `None` if there is no such leaf.
 async fn lose_leaf(number: usize) -> Option<bool> {
     const NAME: &str = "0000000000000001.container";
     let (mut node, entries) = sealed(3, 3).await;
@@ -175,7 +175,7 @@ async fn lose_leaf(number: usize) -> Option<bool> {
 }
 
 #[test]
-fn a_lost_intent_or_tombstone_loses_no_block_and_leaks_none() {
+fn a_lost_pending_punch_or_tombstone_loses_no_block_and_leaks_none() {
     let outcomes: Vec<bool> = (0..).map_while(|number| simulated(1, lose_leaf(number))).collect();
     assert!(outcomes.contains(&true) && outcomes.contains(&false), "{outcomes:?}");
 }

@@ -46,7 +46,7 @@ struct PendingBlockCheck {
     check: CheckBlocks,
     since_ms: u64,
     /// The datanodes with VALID replicas, when the row was last read. Only their heartbeats read it.
-    holders: Vec<DatanodeId>,
+    locations: Vec<DatanodeId>,
     sent_to: BTreeSet<DatanodeId>,
 }
 
@@ -67,7 +67,7 @@ impl BlockChecks {
         self.waiting.push_back(PendingBlockCheck {
             check,
             since_ms: now_ns / 1_000_000,
-            holders: row.valid().map(|replica| replica.datanode).collect(),
+            locations: row.valid().map(|replica| replica.datanode).collect(),
             sent_to: BTreeSet::new(),
         });
         Ok(())
@@ -85,8 +85,8 @@ impl BlockChecks {
         }
         let locals = self.gone.entry(check.container).or_default();
         locals.retain(|local| !(check.first..=check.last).contains(local));
-        let room = UNREADABLE_BLOCKS_MAX.saturating_sub(locals.len());
-        locals.extend(check.live_ids().take(room));
+        let free_slots = UNREADABLE_BLOCKS_MAX.saturating_sub(locals.len());
+        locals.extend(check.live_ids().take(free_slots));
         if locals.is_empty() {
             self.gone.remove(&check.container);
         }
@@ -104,8 +104,8 @@ impl BlockChecks {
         let mut commands = Vec::new();
         self.waiting.retain_mut(|waiting| {
             let age_ms = (cluster.now_ns / 1_000_000).saturating_sub(waiting.since_ms);
-            if !waiting.holders.contains(&datanode) {
-                return !waiting.holders.is_empty() && age_ms < CHECK_TIMEOUT_MS;
+            if !waiting.locations.contains(&datanode) {
+                return !waiting.locations.is_empty() && age_ms < CHECK_TIMEOUT_MS;
             }
 
             let id = waiting.check.container;
@@ -144,8 +144,9 @@ impl BlockChecks {
                 });
             }
 
-            waiting.holders = row.valid().map(|replica| replica.datanode).collect();
-            let is_sent = waiting.holders.iter().all(|holder| waiting.sent_to.contains(holder));
+            waiting.locations = row.valid().map(|replica| replica.datanode).collect();
+            let is_sent =
+                waiting.locations.iter().all(|location| waiting.sent_to.contains(location));
             !is_sent && age_ms < CHECK_TIMEOUT_MS
         });
         commands

@@ -10,4 +10,4 @@ pub(crate) mod leases;
 pub(crate) mod spread;
 mod view;
 
-pub(crate) use self::view::{ContainerView, Replica, ReplicaHealth, Standing};
+pub(crate) use self::view::{ContainerView, RedundancyStatus, Replica, ReplicaHealth};

@@ -1,4 +1,4 @@
-//! Judges how the replicas of a container are spread over racks, nodes and disks.
+//! Evaluates how the replicas of a container are spread over racks, nodes and disks.
 //!
 //! A *mis-replicated* container has replicas that should be in other domains. Operators see it as
 //! `misplaced`. It gets one more copy in a better place, and the planner then drops a replica after
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
 
-use super::view::{ContainerView, Replica, Standing};
+use super::view::{ContainerView, RedundancyStatus, Replica};
 use crate::topology::{ShardCounts, Spread};
 
 /// A test of whether a replica on a datanode would improve the spread of a container.
@@ -36,10 +36,10 @@ pub(crate) fn is_mis_replicated(container: &ContainerView<'_>) -> bool {
         return !lacking_domains(container).is_empty();
     }
 
-    let (replication, holders) =
+    let (replication, locations) =
         (container.row.replication, container.datanodes(Replica::is_counted));
-    let fitting = container.cluster.topology().slots(holders.iter().copied(), replication);
-    fitting < holders.len().min(replication.width()) || mis_replicated_shard(container).is_some()
+    let fitting = container.cluster.topology().slots(locations.iter().copied(), replication);
+    fitting < locations.len().min(replication.width()) || mis_replicated_shard(container).is_some()
 }
 
 /// Returns a test for the datanodes that would improve the spread. `None` if nothing should move.
@@ -57,10 +57,10 @@ pub(crate) fn better_places<'a>(container: &'a ContainerView<'_>) -> Option<Plac
     if lacking.is_empty() {
         return None;
     }
-    let (topology, holders) =
+    let (topology, locations) =
         (container.cluster.topology(), container.datanodes(Replica::is_counted));
-    let before = topology.spread(holders.iter().copied());
-    let spread_with = topology.spread_with(&holders);
+    let before = topology.spread(locations.iter().copied());
+    let spread_with = topology.spread_with(&locations);
     Some(Box::new(move |target| {
         let after = spread_with(target);
         lacking.iter().any(|kind| after.of(*kind) > before.of(*kind))
@@ -92,7 +92,8 @@ pub(crate) fn is_worsened_by(
 
     let topology = container.cluster.topology();
     let before = container.valid().map(|replica| replica.datanode);
-    let after = before.clone().map(|holder| if holder == moved.datanode { to } else { holder });
+    let after =
+        before.clone().map(|location| if location == moved.datanode { to } else { location });
     topology.spread(after).is_worse_than(topology.spread(before))
 }
 
@@ -113,20 +114,21 @@ pub(crate) fn contribution(
 
 /// Returns the datanodes whose replicas count now, or are expected to count again. A copy should be
 /// as far from them as possible.
-pub(crate) fn expected_holders(container: &ContainerView<'_>) -> Vec<DatanodeId> {
-    container.datanodes(|replica| replica.standing != Standing::Uncounted)
+pub(crate) fn expected_locations(container: &ContainerView<'_>) -> Vec<DatanodeId> {
+    container.datanodes(|replica| replica.redundancy != RedundancyStatus::Uncounted)
 }
 
 /// Counts the shards other than `index` that each domain holds, or is expected to hold.
 pub(crate) fn other_shards<'a>(container: &ContainerView<'a>, index: u8) -> ShardCounts<'a> {
-    let holders = container.datanodes(|it| it.standing != Standing::Uncounted && it.index != index);
-    container.cluster.topology().shard_counts(&holders)
+    let locations =
+        container.datanodes(|it| it.redundancy != RedundancyStatus::Uncounted && it.index != index);
+    container.cluster.topology().shard_counts(&locations)
 }
 
 /// Returns a shard that a datanode in service would take into a domain with fewer shards.
 pub(crate) fn mis_replicated_shard<'a>(container: &ContainerView<'a>) -> Option<Replica<'a>> {
     let ContainerView { cluster, row, .. } = container;
-    let all = cluster.topology().shard_counts(&expected_holders(container));
+    let all = cluster.topology().shard_counts(&expected_locations(container));
     let counted = container.valid().filter(|replica| replica.is_counted());
     let worst = counted.max_by_key(|replica| all.at(replica.datanode))?;
     if all.at(worst.datanode) <= (1, 1) || row.distinct(row.valid()) < row.valid().count() {
@@ -139,7 +141,7 @@ pub(crate) fn mis_replicated_shard<'a>(container: &ContainerView<'a>) -> Option<
     let nodes = cluster.alive_by_node().iter();
     let mut free =
         nodes.filter_map(|disks| disks.iter().copied().find(|id| row.kept_on(*id).is_none()));
-    free.any(|other| others.at(other) < here && others.has_room(other, row.replication))
+    free.any(|other| others.at(other) < here && others.can_place(other, row.replication))
         .then_some(*worst)
 }
 
@@ -164,8 +166,9 @@ pub(crate) fn losses_survived(container: &ContainerView<'_>, kind: FailureDomain
 /// Returns the kinds of domain of which plain replicas are in too few.
 fn lacking_domains(container: &ContainerView<'_>) -> Vec<FailureDomain> {
     // A replica in maintenance will count again, so nothing moves because of its absence.
-    let holders = container
-        .datanodes(|it| matches!(it.standing, Standing::Counted | Standing::InMaintenance));
+    let locations = container.datanodes(|it| {
+        matches!(it.redundancy, RedundancyStatus::Counted | RedundancyStatus::InMaintenance)
+    });
     let ContainerView { cluster, row, .. } = container;
-    cluster.topology().lacking(&holders, row.replication.width(), cluster.alive_in_service())
+    cluster.topology().lacking(&locations, row.replication.width(), cluster.alive_in_service())
 }

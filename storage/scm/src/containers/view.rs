@@ -33,13 +33,13 @@ pub(crate) enum ReplicaHealth {
     Gone,
     /// Its node is dead.
     Dead,
-    /// It is not logged as VALID, so its data is not judged.
+    /// It is not logged as VALID, so its data is not evaluated.
     NotValid,
 }
 
 /// How a replica counts towards the redundancy of its container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum RedundancyStatus {
     /// It is healthy or present, and its datanode is in service.
     Counted,
     /// It is being copied, and will count.
@@ -57,7 +57,7 @@ pub(crate) enum Standing {
 pub(crate) struct Replica<'a> {
     pub(crate) row: &'a ReplicaRow,
     pub(crate) health: ReplicaHealth,
-    pub(crate) standing: Standing,
+    pub(crate) redundancy: RedundancyStatus,
     pub(crate) liveness: Liveness,
     /// The report of the generation in its row.
     pub(crate) report: Option<&'a ReportedReplica>,
@@ -86,7 +86,7 @@ impl Deref for Replica<'_> {
 impl<'a> Replica<'a> {
     /// Whether it counts, although it may not have been reported yet.
     pub(crate) fn is_counted(&self) -> bool {
-        self.standing == Standing::Counted
+        self.redundancy == RedundancyStatus::Counted
     }
 
     /// Whether it counts and is known to be healthy. Only these allow another one to be dropped.
@@ -132,20 +132,20 @@ impl<'a> ContainerView<'a> {
         let replicas = row.replicas.iter().map(|replica| {
             let is_valid = replica.state == ReplicaState::Valid;
             let stored = cluster.fleet.stored(replica.datanode, id);
-            let mut judged = Replica {
+            let mut evaluated = Replica {
                 row: replica,
                 health: ReplicaHealth::NotValid,
-                standing: Standing::Uncounted,
+                redundancy: RedundancyStatus::Uncounted,
                 liveness: cluster.liveness(replica.datanode),
                 report: cluster.fleet.report(replica.datanode, id, replica.generation),
                 stored: stored.filter(|file| !is_valid || file.generation == replica.generation),
             };
 
             if is_valid {
-                judged.health = health(cluster, id, row, &judged);
+                evaluated.health = health(cluster, id, row, &evaluated);
             }
-            judged.standing = standing(cluster, &judged);
-            judged
+            evaluated.redundancy = redundancy_status(cluster, &evaluated);
+            evaluated
         });
         Self { cluster, id, row, replicas: replicas.collect() }
     }
@@ -212,7 +212,7 @@ impl<'a> ContainerView<'a> {
     }
 }
 
-/// Judges the data of a VALID replica.
+/// Evaluates the data of a VALID replica.
 fn health(
     cluster: &ClusterView<'_>,
     id: ContainerId,
@@ -255,11 +255,11 @@ fn health(
 }
 
 /// Decides how a replica counts, from its health and the state of its datanode.
-fn standing(cluster: &ClusterView<'_>, replica: &Replica<'_>) -> Standing {
+fn redundancy_status(cluster: &ClusterView<'_>, replica: &Replica<'_>) -> RedundancyStatus {
     use OperationalState::{EnteringMaintenance, InService, Maintenance};
 
     if replica.state == ReplicaState::Copying {
-        return Standing::Copying;
+        return RedundancyStatus::Copying;
     }
     let is_dead = replica.health == ReplicaHealth::Dead;
     let dead_ms = || {
@@ -268,11 +268,13 @@ fn standing(cluster: &ClusterView<'_>, replica: &Replica<'_>) -> Standing {
     };
 
     match cluster.operational(replica.datanode) {
-        InService if replica.is_present() => Standing::Counted,
-        InService if is_dead && dead_ms() < cluster.config.repair_delay_ms => Standing::Awaited,
-        EnteringMaintenance | Maintenance if replica.is_present() || is_dead => {
-            Standing::InMaintenance
+        InService if replica.is_present() => RedundancyStatus::Counted,
+        InService if is_dead && dead_ms() < cluster.config.repair_delay_ms => {
+            RedundancyStatus::Awaited
         }
-        _ => Standing::Uncounted,
+        EnteringMaintenance | Maintenance if replica.is_present() || is_dead => {
+            RedundancyStatus::InMaintenance
+        }
+        _ => RedundancyStatus::Uncounted,
     }
 }

@@ -132,7 +132,7 @@ impl UnlistedQueue {
     }
 }
 
-/// Returns the blocks of a page that OM should judge.
+/// Returns the blocks of a page that OM should evaluate.
 fn candidates(rows: &impl Rows, page: &UnlistedBlocks) -> Result<Vec<BlockId>, StoreError> {
     let id = page.container;
     let Some(row) = container(rows, id)?.filter(|row| !row.is_retired()) else {

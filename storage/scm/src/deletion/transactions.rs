@@ -15,7 +15,7 @@ use crate::schema::{
     ContainerRow, DELETION, DeletionRow, ReplicaRow, ReplicaState, deletion_key,
     parse_deletion_key, scan,
 };
-use crate::state::{PASS_CONTAINERS_MAX, PURGE_MAX, related};
+use crate::state::{PASS_CONTAINERS_MAX, PURGE_MAX, lineage};
 
 /// Maximum number of blocks in a deletion transaction, which a datanode makes durable in one step.
 const DELETION_BLOCKS_MAX: usize = 1024;
@@ -182,7 +182,7 @@ pub(crate) fn pass_deletions(container: &ContainerView<'_>) -> Option<Command> {
 /// back meanwhile, so that all targets find the same blocks.
 fn is_being_converted(rows: &impl Rows, id: ContainerId, row: &ContainerRow) -> bool {
     !row.coding.is_empty()
-        && related(rows, id, row).is_ok_and(|all| all.iter().any(|(_, it)| it.is_being_built()))
+        && lineage(rows, id, row).is_ok_and(|all| all.iter().any(|(_, it)| it.is_being_built()))
 }
 
 /// FNV-1a over the sorted blocks. It tells batches apart, but is no protection against tampering.

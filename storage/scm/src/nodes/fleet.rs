@@ -29,8 +29,8 @@ use crate::schema::DatanodeRow;
 /// Number of reports in a row that must show a wrong clock. A single one may have been delayed.
 const CLOCK_OFF_MIN: u32 = 3;
 
-/// Maximum number of suspect replicas of a datanode that are looked up at a time.
-const SUSPECTS_MAX: usize = 512;
+/// Maximum number of unchecked replicas of a datanode that are looked up at a time.
+const UNCHECKED_REPLICAS_MAX: usize = 512;
 
 /// An order that has not shown effect is repeated after this many nanoseconds.
 const REPEAT_NS: u64 = 5_000_000_000;
@@ -53,7 +53,7 @@ pub(crate) struct RegisteredDatanode {
     pub(crate) disks: Vec<DiskReport>,
     replicas: ReportedReplicas,
     /// Reported replicas that may not belong to their container. This is still to be checked.
-    suspects: BTreeSet<StoredReplicaId>,
+    unchecked_replicas: BTreeSet<StoredReplicaId>,
     /// When an order about a replica was last sent to it, by kind of order.
     ordered_ns: BTreeMap<(StoredReplicaId, OrderKind), u64>,
     /// The last deletion transaction sent to it, and when, until it reports that one as done.
@@ -161,9 +161,9 @@ impl Fleet {
     pub(crate) fn invite(&mut self, id: DatanodeId, now_ns: u64) -> bool {
         self.waiting_ns.insert(id, now_ns);
         self.invited_ns.retain(|other, invited_ns| *other != id && is_recent(*invited_ns, now_ns));
-        let has_room = self.invited_ns.len() < INVITED_MAX;
-        self.invited_ns.extend(has_room.then_some((id, now_ns)));
-        has_room
+        let is_invited = self.invited_ns.len() < INVITED_MAX;
+        self.invited_ns.extend(is_invited.then_some((id, now_ns)));
+        is_invited
     }
 
     /// Records the full report of a datanode that has started, or that registers again.
@@ -193,7 +193,7 @@ impl Fleet {
             clock_off: u32::from(node_report.is_clock_off),
             disks: node_report.disks,
             replicas: ReportedReplicas::with_capacity(node_report.replicas.len()),
-            suspects: BTreeSet::new(),
+            unchecked_replicas: BTreeSet::new(),
             ordered_ns: BTreeMap::new(),
             deletion_sent: BTreeMap::new(),
         };
@@ -487,13 +487,13 @@ impl RegisteredDatanode {
     }
 
     /// Returns the first reported replicas that may not belong to their container.
-    pub(crate) fn suspects(&self) -> impl Iterator<Item = StoredReplicaId> {
-        self.suspects.iter().copied().take(SUSPECTS_MAX)
+    pub(crate) fn unchecked_replicas(&self) -> impl Iterator<Item = StoredReplicaId> {
+        self.unchecked_replicas.iter().copied().take(UNCHECKED_REPLICAS_MAX)
     }
 
-    /// Records that a suspect replica has been checked.
-    pub(crate) fn clear_suspect(&mut self, replica_id: StoredReplicaId) {
-        self.suspects.remove(&replica_id);
+    /// Records that a reported replica has been checked.
+    pub(crate) fn record_checked(&mut self, replica_id: StoredReplicaId) {
+        self.unchecked_replicas.remove(&replica_id);
     }
 
     /// Forgets what it reported of a replica.
@@ -542,14 +542,14 @@ impl RegisteredDatanode {
             older.into_iter().for_each(|replica_id| self.replicas.remove(replica_id));
         } else {
             // If this is a failed copy, the replica that it was to replace must be checked again.
-            self.suspects.extend(older);
+            self.unchecked_replicas.extend(older);
         }
 
         let sent = self.deletion_sent.get(&report.container);
         if sent.is_some_and(|(through, _)| *through <= report.deletion_done) {
             self.deletion_sent.remove(&report.container);
         }
-        self.suspects.insert(report.id());
+        self.unchecked_replicas.insert(report.id());
         self.replicas.insert(report);
     }
 }

@@ -65,7 +65,7 @@ fn choose_shards(
     let (mut random, mut members) = (SplitMix64::seed_from_u64(seed), Vec::new());
     for wanted in (1..=replication.width()).rev() {
         let counts = topology.shard_counts(&members);
-        candidates.retain(|it| !members.contains(&it.id) && counts.has_room(it.id, replication));
+        candidates.retain(|it| !members.contains(&it.id) && counts.can_place(it.id, replication));
         let best = candidates.iter().map(|candidate| counts.at(candidate.id)).min();
 
         let mut eligible = candidates.clone();
@@ -91,14 +91,14 @@ pub(crate) fn choose_one(
     Some(eligible[(random % emptier as u64) as usize].id)
 }
 
-/// Returns the candidates that give `holders` the best spread.
+/// Returns the candidates that give `locations` the best spread.
 pub(crate) fn farthest(
     topology: Topology<'_>,
-    holders: &[DatanodeId],
+    locations: &[DatanodeId],
     candidates: &[PlacementCandidate],
 ) -> Vec<PlacementCandidate> {
     let spreads: Vec<_> =
-        candidates.iter().map(|it| it.id).map(topology.spread_with(holders)).collect();
+        candidates.iter().map(|it| it.id).map(topology.spread_with(locations)).collect();
     let best = spreads.iter().max();
     let farthest = candidates.iter().zip(&spreads).filter(|(_, spread)| Some(*spread) == best);
     farthest.map(|(candidate, _)| candidate.clone()).collect()

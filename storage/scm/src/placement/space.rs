@@ -6,10 +6,10 @@ use super::code::{cluster_code, missing_disks};
 use crate::nodes::{ClusterView, PlacementCandidate};
 use crate::state::replicas_min;
 
-/// Nanoseconds after a conversion for which full disks are expected to get room.
+/// Nanoseconds after a conversion for which full disks are expected to get space.
 const FREEING_NS: u64 = 10_000_000_000;
-/// Writers wait for conversions while a disk has room for fewer containers than this.
-const ROOM_CONTAINERS_MIN: u64 = 4;
+/// Writers wait for conversions while a disk has space for fewer containers than this.
+const FREE_CONTAINERS_MIN: u64 = 4;
 
 /// Returns the candidates with space for at least one block, if they allow as wide a
 /// container as all of them do. One with a full datanode would refuse one block after the other.
@@ -28,7 +28,7 @@ pub(crate) fn with_free_space(
     (cluster.width_on(&with_free_space, replication) >= width).then_some(with_free_space)
 }
 
-/// Whether enough datanodes take writes for a container, but too few of them have room for a
+/// Whether enough datanodes take writes for a container, but too few of them have space for a
 /// block.
 pub(crate) fn lacks_space(cluster: &ClusterView<'_>, replication: Replication) -> bool {
     let candidates = cluster.candidates();
@@ -36,7 +36,7 @@ pub(crate) fn lacks_space(cluster: &ClusterView<'_>, replication: Replication) -
         && with_free_space(cluster, &candidates, replication).is_none()
 }
 
-/// Whether replicas are being converted, so that full disks will soon have room.
+/// Whether replicas are being converted, so that full disks will soon have space.
 pub(crate) fn is_freeing_space(cluster: &ClusterView<'_>) -> bool {
     let is_recent = |at_ns: u64| cluster.now_ns.saturating_sub(at_ns) < FREEING_NS;
     cluster.fleet.converting_ns.is_some_and(is_recent)
@@ -52,14 +52,14 @@ pub(crate) fn must_await_conversions(cluster: &ClusterView<'_>) -> bool {
         return false;
     };
 
-    let wanted = cluster.config.container_bytes_max.saturating_mul(ROOM_CONTAINERS_MIN);
-    let has_room = |it: &&PlacementCandidate| {
+    let wanted = cluster.config.container_bytes_max.saturating_mul(FREE_CONTAINERS_MIN);
+    let has_space = |it: &&PlacementCandidate| {
         it.available_bytes >= wanted.min(cluster.capacity_bytes(it.id) / 10)
     };
     let online = cluster.responsive_nodes();
-    let with_room = online.iter().filter(has_room);
+    let with_space = online.iter().filter(has_space);
 
-    missing_disks(cluster, code, with_room.map(|it| it.id)).is_some()
+    missing_disks(cluster, code, with_space.map(|it| it.id)).is_some()
         && missing_disks(cluster, code, online.iter().map(|it| it.id)).is_none()
         && cluster.is_space_short()
 }

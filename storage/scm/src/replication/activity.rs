@@ -62,7 +62,7 @@ impl OrderClass {
 }
 
 impl Activity {
-    /// Records what is under way in a container that has been judged.
+    /// Records what is under way in a container that has been evaluated.
     pub(super) fn update(&mut self, container: &ContainerView<'_>) {
         let ContainerView { cluster, id, row, .. } = *container;
         if let Some(old) = self.copying.remove(&id) {

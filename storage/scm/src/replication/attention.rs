@@ -1,18 +1,18 @@
 //! The containers that need attention, so that the leader's work follows what changes and not what
 //! is stored.
 //!
-//! | What a judgement depends on | What happens when that changes |
+//! | What an evaluation depends on | What happens when that changes |
 //! | --- | --- |
-//! | the container's row or reports | it is *fresh*, and judged before the next decision |
-//! | one of its datanodes | it is *marked*, and judged in the next steps |
+//! | the container's row or reports | it is *fresh*, and evaluated before the next decision |
+//! | one of its datanodes | it is *dirty*, and evaluated in the next steps |
 //! | the layout of the cluster, its code, the day | a pass over all containers is *owed* |
 //! | time, free space, other containers | it is *watched* for as long as it depends on them |
 //!
 //! While nothing is owed, the pass goes on slowly as an audit of this table.
 //!
-//! Invariant: this decides only when a container is judged, never what is done with it.
+//! Invariant: this decides only when a container is evaluated, never what is done with it.
 //!
-//! Not here: judging (`judge`).
+//! Not here: evaluating (`evaluation`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,14 +24,14 @@ use super::rotation::{LapPosition, Rotation};
 use crate::nodes::{ClusterView, Liveness};
 use crate::schema::{CodingPolicy, OperationalState};
 
-/// More containers than this are marked, and not made fresh, when one event concerns them.
+/// More containers than this become dirty instead of fresh, when one event concerns them.
 pub(super) const FRESH_MAX: usize = 256;
 
-/// What is to be judged.
+/// What is to be evaluated.
 #[derive(Debug)]
 pub(super) struct Attention {
     pub(super) fresh: BTreeSet<ContainerId>,
-    pub(super) marked: Rotation,
+    pub(super) dirty: Rotation,
     pub(super) watched: Rotation,
     /// Those that are watched only because they await their conversion. They may be all containers,
     /// so they must not delay the turns of the others.
@@ -48,7 +48,7 @@ pub(super) struct Attention {
     cluster: Option<ClusterFacts>,
 }
 
-/// What the judgement of a replica needs to know of its datanode.
+/// What the evaluation of a replica needs to know of its datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DatanodeFacts {
     liveness: Liveness,
@@ -71,13 +71,13 @@ struct ClusterFacts {
 
 impl Default for Attention {
     fn default() -> Self {
-        let (fresh, marked, watched, unconverted, commanded, datanodes, cluster) =
+        let (fresh, dirty, watched, unconverted, commanded, datanodes, cluster) =
             Default::default();
         let pass = LapPosition::default();
         let (owed, awaited) = (pass.one_lap_on(), pass.one_lap_on());
         Self {
             fresh,
-            marked,
+            dirty,
             watched,
             unconverted,
             commanded,
@@ -91,15 +91,15 @@ impl Default for Attention {
 }
 
 impl Attention {
-    /// Has containers judged: a few before the next decision, many in steps.
-    pub(super) fn mark(&mut self, ids: impl ExactSizeIterator<Item = ContainerId>) {
+    /// Has containers evaluated: a few before the next decision, many in steps.
+    pub(super) fn mark_dirty(&mut self, ids: impl ExactSizeIterator<Item = ContainerId>) {
         match ids.len() + self.fresh.len() <= FRESH_MAX {
             true => self.fresh.extend(ids),
-            false => self.marked.ids.extend(ids),
+            false => self.dirty.ids.extend(ids),
         }
     }
 
-    /// Has all containers judged once more.
+    /// Has all containers evaluated once more.
     pub(super) fn owe_pass(&mut self) {
         self.owed = self.pass.one_lap_on();
     }
@@ -108,15 +108,13 @@ impl Attention {
         self.pass < self.owed
     }
 
-    /// Whether something other than the audit will have a container judged.
+    /// Whether something other than the audit will have a container evaluated.
     pub(super) fn covers(&self, id: ContainerId) -> bool {
         self.is_pass_owed()
-            || [&self.marked, &self.watched, &self.unconverted]
-                .iter()
-                .any(|it| it.ids.contains(&id))
+            || [&self.dirty, &self.watched, &self.unconverted].iter().any(|it| it.ids.contains(&id))
     }
 
-    /// Whether every container has been judged in this term, and since the layout has changed.
+    /// Whether every container has been evaluated in this term, and since the layout has changed.
     pub(super) fn is_audited(&self) -> bool {
         self.pass >= self.awaited
     }

@@ -30,7 +30,7 @@ use crate::containers::{ContainerView, Replica};
 use crate::nodes::Liveness;
 use crate::placement::place;
 use crate::schema::ReplicaState;
-use crate::state::related;
+use crate::state::lineage;
 
 /// Returns why a CLOSED container cannot be converted now. It must be at rest, and its
 /// sources must be whole and have done all deletions. Shards may be lost, because a cluster that
@@ -62,10 +62,11 @@ pub(super) fn obstacle(container: &ContainerView<'_>, activity: &Activity) -> Op
     }
 }
 
-/// Whether a related container still has replicas. A damaged row counts as one that has.
+/// Whether another container of its lineage still has replicas. A damaged row counts as one that
+/// has.
 pub(super) fn has_standby(rows: &impl Rows, container: &ContainerView<'_>) -> bool {
-    let related = related(rows, container.id, container.row);
-    !related.is_ok_and(|all| {
+    let lineage = lineage(rows, container.id, container.row);
+    !lineage.is_ok_and(|all| {
         all.iter().all(|(id, row)| *id == container.id || !row.has_kept_replicas())
     })
 }
@@ -100,7 +101,7 @@ pub(super) fn choose_members(
     slots: &DiskSlots<'_>,
     seed: u64,
 ) -> Option<Vec<DatanodeId>> {
-    // Replicas are converted into the room that each disk keeps for this.
+    // Replicas are converted into the space that each disk keeps for this.
     let shard_bytes = Contents::of(container).bytes / u64::from(code.data());
     let mut candidates = container.cluster.candidates();
     candidates.retain(|it| !container.row.is_coded() || it.available_bytes > shard_bytes);

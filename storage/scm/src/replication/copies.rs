@@ -28,9 +28,9 @@ use super::queue::{Deferral, TaskKind};
 use super::slots::DiskSlots;
 use crate::command::{BeginCopy, Command, RebuildShard};
 use crate::containers::spread::{
-    better_places, expected_holders, mis_replicated_shard, other_shards,
+    better_places, expected_locations, mis_replicated_shard, other_shards,
 };
-use crate::containers::{ContainerView, Replica, ReplicaHealth, Standing};
+use crate::containers::{ContainerView, RedundancyStatus, Replica, ReplicaHealth};
 use crate::nodes::{Liveness, PlacementCandidate};
 use crate::placement::{choose_one, farthest};
 use crate::schema::ReplicaState;
@@ -52,16 +52,17 @@ pub(super) struct NewReplica {
 pub(super) fn lacking_shards(container: &ContainerView<'_>) -> Vec<u8> {
     // If no more may be lost, do not wait for dead nodes to return.
     let can_wait = container.spare() > 0;
-    let is_in_service = |replica: &Replica<'_>| match replica.standing {
-        Standing::Counted | Standing::Copying => true,
-        Standing::Awaited => can_wait,
-        Standing::InMaintenance | Standing::Uncounted => false,
+    let is_in_service = |replica: &Replica<'_>| match replica.redundancy {
+        RedundancyStatus::Counted | RedundancyStatus::Copying => true,
+        RedundancyStatus::Awaited => can_wait,
+        RedundancyStatus::InMaintenance | RedundancyStatus::Uncounted => false,
     };
 
     // Replicas in maintenance are not replaced while enough others are in service.
     let has_enough = container.count(is_in_service) >= container.in_service_min();
     let is_kept = |replica: &&Replica<'_>| {
-        is_in_service(replica) || (has_enough && replica.standing == Standing::InMaintenance)
+        is_in_service(replica)
+            || (has_enough && replica.redundancy == RedundancyStatus::InMaintenance)
     };
 
     let row = container.row;
@@ -184,9 +185,9 @@ fn copy_replica(
     };
 
     // Prefer the best spread, even if the copy must wait for it, and then an idle node.
-    let holders = expected_holders(container);
+    let locations = expected_locations(container);
     while !targets.is_empty() {
-        let best = farthest(cluster.topology(), &holders, &targets);
+        let best = farthest(cluster.topology(), &locations, &targets);
         let mut free = best.clone();
         free.retain(|target| slots.has(TaskKind::Replicate, target.id));
         free.iter_mut().for_each(|target| target.write_load = load(target.id));
@@ -268,8 +269,9 @@ fn copy_of(container: &ContainerView<'_>, source: &Replica<'_>, target: Datanode
 /// These have no replica of the container. If there are none, they have an INVALID one, which the
 /// copy replaces.
 fn replica_targets(container: &ContainerView<'_>, bytes: u64) -> Vec<PlacementCandidate> {
-    let occupied =
-        container.datanodes(|it| matches!(it.standing, Standing::Counted | Standing::Copying));
+    let occupied = container.datanodes(|it| {
+        matches!(it.redundancy, RedundancyStatus::Counted | RedundancyStatus::Copying)
+    });
     let topology = container.cluster.topology();
     let mut targets = container.cluster.copy_candidates();
     targets.retain(|it| it.available_bytes > bytes && topology.is_apart(&occupied, it.id));
@@ -316,9 +318,9 @@ fn shard_targets(container: &ContainerView<'_>, index: u8, bytes: u64) -> Vec<Pl
 
     // A shard in a domain that has too many is better than none.
     let others = other_shards(container, index);
-    let has_room = |target: &PlacementCandidate| others.has_room(target.id, row.replication);
-    if targets.iter().any(has_room) || container.shard(index).any(Replica::is_reachable) {
-        targets.retain(has_room);
+    let can_place = |target: &PlacementCandidate| others.can_place(target.id, row.replication);
+    if targets.iter().any(can_place) || container.shard(index).any(Replica::is_reachable) {
+        targets.retain(can_place);
     }
     without_slow(container, targets)
 }

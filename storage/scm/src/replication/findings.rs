@@ -1,4 +1,4 @@
-//! What the last judgement of each container found, and the sums of that. Status reads them, so it
+//! What the last evaluation of each container found, and the sums of that. Status reads them, so it
 //! never visits the containers.
 //!
 //! Invariant: the sums are those of the findings. A new finding takes the old one out of them.
@@ -90,7 +90,7 @@ pub(super) struct Finding {
     storage: Option<StorageClass>,
     data: DataSizes,
     /// The datanodes in its row, and whether it needs each.
-    holders: Box<[(DatanodeId, bool)]>,
+    locations: Box<[(DatanodeId, bool)]>,
 }
 
 /// A replication type, and how many disks and nodes a container may lose.
@@ -110,7 +110,7 @@ struct Holdings {
     needing: u64,
 }
 
-/// The findings of all containers that were judged in this term.
+/// The findings of all containers that were evaluated in this term.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationFindings {
     by_container: BTreeMap<ContainerId, Finding>,
@@ -129,7 +129,7 @@ pub(crate) struct ReplicationFindings {
 }
 
 impl Finding {
-    /// Judges a container that has these tasks. `None` if nothing is left of it.
+    /// Evaluates a container that has these tasks. `None` if nothing is left of it.
     pub(super) fn of(
         container: &ContainerView<'_>,
         tasks: &[Task],
@@ -182,7 +182,7 @@ impl Finding {
         let redundancy = is_serving.then(|| redundancy(container, is_short, node_losses));
         let labels = labels.into_iter().chain(redundancy.into_iter().flatten());
 
-        let holders =
+        let locations =
             row.replicas.iter().map(|it| (it.datanode, needs_datanode(container, it.datanode)));
         Some(Self {
             origin: row.origin(id),
@@ -191,7 +191,7 @@ impl Finding {
             pending_deletions,
             storage: has_data.then_some((row.replication, disk_losses, node_losses)),
             data: DataSizes { bytes, raw_bytes, blocks },
-            holders: holders.collect(),
+            locations: locations.collect(),
         })
     }
 
@@ -243,7 +243,7 @@ impl ReplicationFindings {
         for label in LISTED.into_iter().filter(|label| finding.has(*label)) {
             set_member(&mut self.listed, (label, finding.origin, id), is_added);
         }
-        for (datanode, is_needed) in &finding.holders {
+        for (datanode, is_needed) in &finding.locations {
             let holdings = self.by_datanode.entry(*datanode).or_default();
             change(&mut holdings.needing, u64::from(*is_needed));
             set_member(&mut holdings.containers, id, is_added);

@@ -10,7 +10,7 @@ use wire::scm::{ContainerState, ReplicaCondition};
 
 use super::block_repair::{awaits_repair, is_repair_due, is_repair_exhausted};
 use crate::containers::spread::is_mis_replicated;
-use crate::containers::{ContainerView, Replica, ReplicaHealth, Standing};
+use crate::containers::{ContainerView, RedundancyStatus, Replica, ReplicaHealth};
 use crate::schema::OperationalState;
 
 /// Returns what is wrong with a container, the worst first.
@@ -39,7 +39,7 @@ pub(crate) fn health(container: &ContainerView<'_>) -> Vec<ContainerHealth> {
 /// Whether too few replicas count. Those in maintenance count too, if enough others are in service.
 fn is_under_replicated(container: &ContainerView<'_>) -> bool {
     let with_maintenance =
-        container.count(|it| it.is_counted() || it.standing == Standing::InMaintenance);
+        container.count(|it| it.is_counted() || it.redundancy == RedundancyStatus::InMaintenance);
     with_maintenance < container.row.replication.width()
         || container.count(Replica::is_counted) < container.in_service_min()
 }

@@ -3,8 +3,8 @@
 //! Invariant: a task begins only if the planner asks for it again, from the present row and
 //! reports.
 //!
-//! Not here: judging containers (`judge`), the workers that call this and propose the commands
-//! (`server`).
+//! Not here: evaluating containers (`evaluation`), the workers that call this and propose the
+//! commands (`server`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -289,8 +289,8 @@ impl ReplicationManager {
         self.queue.of(kinds).take(max).map(|task| task.container).collect()
     }
 
-    /// Judges each container again, and calls `begin` if it still has a task of these kinds. That
-    /// returns whether to go on.
+    /// Evaluates each container again, and calls `begin` if it still has a task of these kinds.
+    /// That returns whether to go on.
     fn offer(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -300,7 +300,7 @@ impl ReplicationManager {
         mut begin: impl FnMut(&mut Activity, &ContainerView<'_>) -> Result<bool, Deferral>,
     ) {
         for id in containers {
-            let Some((row, mut plan)) = self.judge_by_id(cluster, rows, id) else { continue };
+            let Some((row, mut plan)) = self.evaluate_by_id(cluster, rows, id) else { continue };
             if !plan.tasks.iter().any(|task| kinds.contains(&task.kind)) {
                 continue;
             }

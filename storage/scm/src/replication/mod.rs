@@ -7,7 +7,8 @@
 //!                          \-> tasks --> queue, by risk --manager--> a free slot on each disk
 //! ```
 //!
-//! * `attention`: which containers are judged next. `judge` does that, and `findings` keeps the sums.
+//! * `attention`: which containers are evaluated next. `evaluation` does that, and `findings` keeps
+//!   the sums.
 //! * `planner`: says what one container needs. `health` says what operators see of it.
 //! * `queue`, `slots`, `backoff`: which task is next, and whether it may begin. `manager` joins
 //!   them.
@@ -24,9 +25,9 @@ mod backoff;
 pub(crate) mod block_repair;
 pub(crate) mod conversion;
 mod copies;
+mod evaluation;
 pub(crate) mod findings;
 pub(crate) mod health;
-mod judge;
 mod manager;
 mod planner;
 mod queue;

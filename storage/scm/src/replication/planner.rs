@@ -33,7 +33,7 @@ use crate::command::{self, Command};
 use crate::containers::closing::{must_close, seal};
 use crate::containers::coding::CodingGoal;
 use crate::containers::spread::{contribution, is_improved_by};
-use crate::containers::{ContainerView, Replica, ReplicaHealth, Standing};
+use crate::containers::{ContainerView, RedundancyStatus, Replica, ReplicaHealth};
 use crate::deletion::transactions::pass_deletions;
 use crate::nodes::Liveness;
 use crate::schema::ReplicaState;
@@ -293,7 +293,7 @@ fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command
 fn is_needed(container: &ContainerView<'_>, copy: &Replica<'_>, activity: &Activity) -> bool {
     let twins = || container.shard(copy.index);
     twins().filter(|twin| twin.is_healthy()).count() < container.row.replicas_per_shard()
-        || twins().any(|twin| twin.standing == Standing::InMaintenance)
+        || twins().any(|twin| twin.redundancy == RedundancyStatus::InMaintenance)
         || is_improved_by(container, copy)
         || activity.moves.get(&container.id).is_some_and(|moved| moved.to == copy.datanode)
 }
@@ -330,7 +330,7 @@ fn surplus(container: &ContainerView<'_>, activity: &Activity) -> Vec<(DatanodeI
         let replaced = container.shard(index).filter(|replica| match replica.health {
             ReplicaHealth::NotValid => replica.state == ReplicaState::Invalid,
             ReplicaHealth::Broken | ReplicaHealth::Gone => true,
-            ReplicaHealth::Dead => replica.standing != Standing::InMaintenance,
+            ReplicaHealth::Dead => replica.redundancy != RedundancyStatus::InMaintenance,
             ReplicaHealth::Healthy | ReplicaHealth::Present => cluster.is_leaving(replica.datanode),
         });
         surplus.extend(replaced.map(|replica| replica.key()));

@@ -1,6 +1,6 @@
 //! The tasks that wait for slots on disks, ordered by the risk to their data.
 //!
-//! Invariant: the queue decides only when a container is looked at. The planner judges it again
+//! Invariant: the queue decides only when a container is looked at. The planner evaluates it again
 //! from the present row and reports before a task begins.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ pub(crate) enum Deferral {
     /// It waits for a slot, and keeps its place in the queue.
     Busy,
     /// It lacks a source or a target, or it is backing off. It leaves the queue until its container
-    /// is judged again, so that such tasks do not fill the head of the queue.
+    /// is evaluated again, so that such tasks do not fill the head of the queue.
     Blocked,
 }
 

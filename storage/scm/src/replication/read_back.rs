@@ -8,8 +8,8 @@
 //!
 //! A report shows only the damage that somebody has met, and only OM knows which blocks a replica
 //! should have. So all reachable replicas of a sealed container read OM's live blocks from their
-//! disks. The result is a list of *gaps*: blocks with chunks that some replicas could not read,
-//! grouped by the replicas that could. A block can be in several gaps.
+//! disks. The result is a list of *unreadable sets*: blocks with chunks that some replicas could
+//! not read, grouped by the replicas that could. A block can be in several unreadable sets.
 //!
 //! Only shards with several replicas are read, and each replica is compared with the others of its
 //! shard. All plain replicas belong to one shard.
@@ -48,8 +48,8 @@ const LISTS_MAX: usize = 256;
 const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
 /// Maximum age in nanoseconds of a result by which a replica is given up.
 const RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
-/// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may
-/// have been deleted.
+/// Nanoseconds after which OM is asked again whether the blocks of an unreadable set are live.
+/// Their keys may have been deleted.
 const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
 /// Nanoseconds of silence after which an OM group counts as down. An election takes less.
 const GROUP_SILENCE_NS: u64 = 20 * SECOND_NS;
@@ -86,8 +86,8 @@ struct ReadBack {
     stage: ReadBackStage,
     /// When the stage began.
     since_ns: u64,
-    /// The gaps, by the datanodes that could read their blocks.
-    gaps: BTreeMap<BTreeSet<DatanodeId>, ReadBackGap>,
+    /// The unreadable sets, by the datanodes that could read their blocks.
+    unreadable_sets: BTreeMap<BTreeSet<DatanodeId>, UnreadableSet>,
 }
 
 /// The facts about a replica on which a result depends.
@@ -98,7 +98,7 @@ struct ReplicaFacts {
     needs_replacement: bool,
     /// Damage that was found after the read-back is not in its result.
     unreadable: Vec<LocalId>,
-    /// A repair may have closed a gap.
+    /// A repair may have emptied an unreadable set.
     changed_blocks: u64,
     /// A datanode may lose blocks when it restarts and rebuilds its index.
     incarnation: Option<u64>,
@@ -116,8 +116,8 @@ enum ReadBackStage {
         page: CheckBlocks,
         unreadable: BTreeMap<DatanodeId, UnreadableBlocks>,
     },
-    /// Waits until OM has confirmed each gap. A block that was deleted after it was listed looks
-    /// missing too.
+    /// Waits until OM has confirmed each unreadable set. A block that was deleted after it was
+    /// listed looks missing too.
     Confirming,
     Done,
 }
@@ -127,7 +127,7 @@ type UnreadableBlocks = BTreeMap<LocalId, BTreeSet<u32>>;
 
 /// Live blocks with a chunk that the same replicas could not read.
 #[derive(Debug, Default)]
-struct ReadBackGap {
+struct UnreadableSet {
     /// The first `UNREADABLE_BLOCKS_MAX` of them.
     blocks: BTreeSet<LocalId>,
     is_truncated: bool,
@@ -203,13 +203,13 @@ impl ReadBacks {
 
         // A repair may still recover chunks that could not be checked because their list is damaged.
         let may_hold_any = !result.has_read(leaving) || awaits_repair(container);
-        let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
-            holders.is_disjoint(&staying) && (holders.contains(&leaving) || may_hold_any)
+        let would_be_lost = |locations: &BTreeSet<DatanodeId>| {
+            locations.is_disjoint(&staying) && (locations.contains(&leaving) || may_hold_any)
         };
         result.age_ns(cluster.now_ns) < RESULT_AGE_MAX_NS
             && !self.is_unconfirmed(id.group())
             && !staying.is_empty()
-            && !result.gaps.keys().any(would_be_lost)
+            && !result.unreadable_sets.keys().any(would_be_lost)
     }
 
     /// Whether a replica has read back a live chunk that no VALID replica can read.
@@ -220,13 +220,14 @@ impl ReadBacks {
     ) -> bool {
         let Some(result) = self.result(container) else { return false };
         let valid = || container.valid().filter(|it| it.index == replica.index);
-        let is_last = |holders: &BTreeSet<DatanodeId>| {
-            holders.contains(&replica.datanode) && !valid().any(|it| holders.contains(&it.datanode))
+        let is_last = |locations: &BTreeSet<DatanodeId>| {
+            locations.contains(&replica.datanode)
+                && !valid().any(|it| locations.contains(&it.datanode))
         };
 
         valid().all(|it| result.has_read(it.datanode) || !it.is_reachable())
             && valid().any(|it| result.has_read(it.datanode))
-            && result.gaps.keys().any(is_last)
+            && result.unreadable_sets.keys().any(is_last)
     }
 
     /// Returns the margin of a new read-back in the queue. `None` if one is under way or has a
@@ -281,8 +282,8 @@ impl ReadBacks {
         }
     }
 
-    /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have
-    /// waited longest.
+    /// Returns the lists to ask OM for. Read-backs under way come first, then the unreadable sets
+    /// that have waited longest.
     pub(crate) fn wanted_lists(&self, group: OmGroupId, now_ns: u64) -> Vec<BlockListRequest> {
         let own = self.by_container.values().filter(|read_back| read_back.is_listed_by(group));
         let wanted = own.filter_map(|read_back| {
@@ -290,8 +291,9 @@ impl ReadBacks {
                 ReadBackStage::Listing(first) => (None, first),
                 ReadBackStage::Reading { .. } => return None,
                 ReadBackStage::Confirming | ReadBackStage::Done => {
-                    let gap = read_back.gaps.values().min_by_key(|gap| gap.confirmed_ns)?;
-                    (gap.confirmed_ns, *gap.blocks.first()?)
+                    let set =
+                        read_back.unreadable_sets.values().min_by_key(|set| set.confirmed_ns)?;
+                    (set.confirmed_ns, *set.blocks.first()?)
                 }
             };
             let is_due =
@@ -392,7 +394,15 @@ impl ReadBack {
     ) -> Self {
         let readers = readers(&replicas);
         let stage = ReadBackStage::Listing(LocalId(0));
-        Self { origin, replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
+        Self {
+            origin,
+            replicas,
+            readers,
+            ticket,
+            stage,
+            since_ns: now_ns,
+            unreadable_sets: BTreeMap::new(),
+        }
     }
 
     fn is_listed_by(&self, group: OmGroupId) -> bool {
@@ -415,7 +425,7 @@ impl ReadBack {
         (self.stage, self.since_ns, self.ticket) = (stage, now_ns, self.ticket.wrapping_add(1));
     }
 
-    /// Records the gaps of the page and goes on, if all readers have answered.
+    /// Records the unreadable sets of the page and goes on, if all readers have answered.
     fn end_page(&mut self, now_ns: u64) {
         let ReadBackStage::Reading { page, unreadable } = &self.stage else { return };
         if unreadable.len() < self.readers.len() {
@@ -425,44 +435,44 @@ impl ReadBack {
         let damaged: BTreeSet<LocalId> =
             unreadable.values().flat_map(BTreeMap::keys).copied().collect();
         for local in damaged {
-            for holders in chunk_holders(unreadable, local) {
-                let gap = self.gaps.entry(holders).or_default();
-                if gap.blocks.len() < UNREADABLE_BLOCKS_MAX {
-                    gap.blocks.insert(local);
+            for locations in chunk_locations(unreadable, local) {
+                let set = self.unreadable_sets.entry(locations).or_default();
+                if set.blocks.len() < UNREADABLE_BLOCKS_MAX {
+                    set.blocks.insert(local);
                 } else {
-                    gap.is_truncated = true;
+                    set.is_truncated = true;
                 }
             }
         }
 
         let next = match page.last.0.checked_add(1) {
             Some(first) => ReadBackStage::Listing(LocalId(first)),
-            None if self.gaps.is_empty() => ReadBackStage::Done,
+            None if self.unreadable_sets.is_empty() => ReadBackStage::Done,
             None => ReadBackStage::Confirming,
         };
         self.enter(next, now_ns);
     }
 
-    /// Removes from the gaps what OM no longer lists. Returns false if the container must be read
-    /// again.
+    /// Removes from the unreadable sets what OM no longer lists. Returns false if the container
+    /// must be read again.
     fn confirm(&mut self, page: &CheckBlocks, now_ns: u64) -> bool {
         let live: BTreeSet<LocalId> = page.live_ids().collect();
         let was_done = self.is_done();
-        for gap in self.gaps.values_mut() {
-            gap.blocks
+        for set in self.unreadable_sets.values_mut() {
+            set.blocks
                 .retain(|local| live.contains(local) || !(page.first..=page.last).contains(local));
-            if !gap.blocks.is_disjoint(&live) {
-                gap.confirmed_ns = Some(now_ns);
+            if !set.blocks.is_disjoint(&live) {
+                set.confirmed_ns = Some(now_ns);
             }
-            // The gap may have further blocks, or a replica that it has held back would go by an
-            // old result.
-            if gap.blocks.is_empty() && (gap.is_truncated || was_done) {
+            // The unreadable set may have further blocks, or a replica that it has held back would
+            // go by an old result.
+            if set.blocks.is_empty() && (set.is_truncated || was_done) {
                 return false;
             }
         }
 
-        self.gaps.retain(|_, gap| !gap.blocks.is_empty());
-        if !was_done && self.gaps.values().all(|gap| gap.confirmed_ns.is_some()) {
+        self.unreadable_sets.retain(|_, set| !set.blocks.is_empty());
+        if !was_done && self.unreadable_sets.values().all(|set| set.confirmed_ns.is_some()) {
             self.enter(ReadBackStage::Done, now_ns);
         }
         true
@@ -481,15 +491,15 @@ fn readers(replicas: &BTreeMap<DatanodeId, ReplicaFacts>) -> BTreeMap<DatanodeId
 
 /// Returns the facts about the replicas that a read-back compares.
 fn facts(container: &ContainerView<'_>) -> BTreeMap<DatanodeId, ReplicaFacts> {
-    let holders = container.replicas.iter().filter(|replica| match replica.state {
+    let stored = container.replicas.iter().filter(|replica| match replica.state {
         ReplicaState::Valid | ReplicaState::Invalid => true,
         ReplicaState::Copying => replica.stored.is_some(),
         ReplicaState::Deleting => false,
     });
     let is_compared =
-        |replica: &&Replica<'_>| holders.clone().filter(|it| it.index == replica.index).count() > 1;
+        |replica: &&Replica<'_>| stored.clone().filter(|it| it.index == replica.index).count() > 1;
 
-    let facts = holders.clone().filter(is_compared).map(|replica| {
+    let facts = stored.clone().filter(is_compared).map(|replica| {
         let (datanode, stored) = (replica.datanode, replica.stored);
         let facts = ReplicaFacts {
             stored: stored.map(|report| report.generation),
@@ -508,18 +518,18 @@ fn facts(container: &ContainerView<'_>) -> BTreeMap<DatanodeId, ReplicaFacts> {
 
 /// Returns the different sets of datanodes that can read a chunk of the block. The set of those that
 /// have all of it is always among them, and stands for the chunks that no damaged replica has.
-fn chunk_holders(
+fn chunk_locations(
     unreadable: &BTreeMap<DatanodeId, UnreadableBlocks>,
     local: LocalId,
 ) -> BTreeSet<BTreeSet<DatanodeId>> {
-    let holders = |chunk: Option<u32>| {
+    let locations = |chunk: Option<u32>| {
         let has_chunk = |intact: &BTreeSet<u32>| chunk.is_some_and(|chunk| intact.contains(&chunk));
         let holding =
             unreadable.iter().filter(|(_, blocks)| blocks.get(&local).is_none_or(has_chunk));
         holding.map(|(datanode, _)| *datanode).collect()
     };
     let intact = unreadable.values().filter_map(|blocks| blocks.get(&local)).flatten();
-    intact.copied().map(Some).chain([None]).map(holders).collect()
+    intact.copied().map(Some).chain([None]).map(locations).collect()
 }
 
 #[cfg(test)]
@@ -570,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn every_page_is_read_and_only_live_blocks_make_gaps() {
+    fn every_page_is_read_and_only_live_blocks_make_unreadable_sets() {
         let mut all = begin();
         let first = list(&mut all, &[(1, 5)], 5);
         reply(&mut all, 1, first, [2]);
@@ -586,7 +596,7 @@ mod tests {
         list(&mut all, &[(7, 4)], u64::MAX);
         list(&mut all, &[(3, 8)], u64::MAX);
         assert!(all.by_container[&ID].is_done());
-        assert!(all.by_container[&ID].gaps.keys().eq([&BTreeSet::from([node(1)])]));
+        assert!(all.by_container[&ID].unreadable_sets.keys().eq([&BTreeSet::from([node(1)])]));
 
         list(&mut all, &[(8, 3)], u64::MAX);
         assert!(
@@ -596,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_does_not_end_with_the_blocks_that_it_names() {
+    fn an_unreadable_set_does_not_end_with_the_blocks_that_it_names() {
         let mut all = begin();
         let ticket = list(&mut all, &[(1, 2000)], u64::MAX);
         reply(&mut all, 1, ticket, 1..=2000);
@@ -606,12 +616,12 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_is_damaged_everywhere_has_holders_for_its_chunks() {
+    fn a_block_that_is_damaged_everywhere_has_locations_for_its_chunks() {
         let damaged = |intact: &[u32]| [(LocalId(7), intact.iter().copied().collect())].into();
         let unreadable =
             [(node(1), damaged(&[0, 1])), (node(2), damaged(&[0])), (node(3), damaged(&[]))];
         let expected = [BTreeSet::new(), [node(1)].into(), [node(1), node(2)].into()];
-        assert_eq!(chunk_holders(&unreadable.into(), LocalId(7)), expected.into());
+        assert_eq!(chunk_locations(&unreadable.into(), LocalId(7)), expected.into());
     }
 
     #[test]

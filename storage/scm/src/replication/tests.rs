@@ -52,9 +52,9 @@ impl TestLeader {
             leader.apply(Command::RegisterDatanode(register));
         }
 
-        for (number, (replication, holders)) in (101..).zip(containers) {
+        for (number, (replication, locations)) in (101..).zip(containers) {
             let (row_key, row) =
-                (ContainerId(number).to_be_bytes(), closed_row(*replication, holders));
+                (ContainerId(number).to_be_bytes(), closed_row(*replication, locations));
             leader.store.write(|batch| save(batch, CONTAINER, &row_key, &row)).unwrap();
         }
         leader
@@ -117,7 +117,7 @@ impl TestLeader {
         call(&mut self.manager, &cluster, &rows, 7).unwrap()
     }
 
-    /// Judges all containers, which fills the queue.
+    /// Evaluates all containers, which fills the queue.
     fn audit(&mut self) {
         self.manage(|manager, cluster, rows, _| {
             manager.refresh(cluster, rows, (101..110).map(ContainerId).collect())
@@ -136,9 +136,9 @@ impl TestLeader {
     }
 }
 
-fn closed_row(replication: Replication, holders: &[u128]) -> ContainerRow {
+fn closed_row(replication: Replication, locations: &[u128]) -> ContainerRow {
     let (generation, state) = (Generation(1), ReplicaState::Valid);
-    let replicas = (0..).zip(holders).map(|(at, number)| {
+    let replicas = (0..).zip(locations).map(|(at, number)| {
         let index = if replication.code().is_some() { at } else { 0 };
         ReplicaRow { datanode: id(*number), generation, index, state, source: None }
     });

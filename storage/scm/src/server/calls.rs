@@ -488,7 +488,7 @@ impl Scm {
             paused = self.paused_workers().await?;
         }
 
-        let (standing, counts) = self.judge_process(leader, &report)?;
+        let (standing, counts) = self.classify_process(leader, &report)?;
         if counts {
             let update = self.record_update(leader, &report)?;
             leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());

@@ -22,7 +22,7 @@ use crate::replication::ReplicationManager;
 use crate::replication::conversion::why_blocked;
 use crate::replication::findings::Label;
 use crate::schema::{CodingPolicy, Formation, container};
-use crate::state::{paused_workers, policy, related};
+use crate::state::{lineage, paused_workers, policy};
 
 /// Number of waiting containers that are looked at, besides the next ones in the queue, to find out
 /// whether conversions are blocked.
@@ -157,7 +157,7 @@ fn blocked_conversion(
         }
 
         let is_running =
-            related(rows, id, &row).is_ok_and(|all| all.iter().any(|(_, it)| it.is_being_built()));
+            lineage(rows, id, &row).is_ok_and(|all| all.iter().any(|(_, it)| it.is_being_built()));
         match why_blocked(rows, &container, goal, &manager.activity) {
             Some(why) if !is_running => blocked.get_or_insert((row.origin(id), why)),
             _ => return Ok(None),

@@ -205,7 +205,7 @@ impl Scm {
     }
 
     /// Calls the replication manager with the newest rows, the present reports and a seed. It has
-    /// judged the containers that have just changed.
+    /// evaluated the containers that have just changed.
     pub(crate) fn manage<T>(
         &self,
         leader: &ScmLeader,
@@ -216,7 +216,8 @@ impl Scm {
             u64,
         ) -> Result<T, StoreError>,
     ) -> Result<T, Failure> {
-        // The locks come before the view, so that no judgement is older than the one that it replaces.
+        // The locks come before the view, so that no evaluation is older than the one that it
+        // replaces.
         let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
         let view = self.view()?;
         let applied = view.applied_index().map_err(store_failure)?;

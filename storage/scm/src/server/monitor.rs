@@ -1,5 +1,5 @@
-//! The leader's regular work: it has the containers judged that need attention, and proposes what
-//! follows.
+//! The leader's regular work: it has the containers evaluated that need attention, and proposes
+//! what follows.
 //!
 //! Decisions on reports read this replica's newest rows without asking a quorum. Their result is
 //! either proposed, and checked again by `apply`, or an order that stays true for ever (see
@@ -28,8 +28,8 @@ use crate::replication::unlisted::invalidate_moved;
 use crate::schema::{META, OperationalState, load, meta};
 use crate::state::Reply;
 
-/// Number of watched containers that a question of an operator has judged again. So the answer in a
-/// small cluster is exact.
+/// Number of watched containers that a question of an operator has evaluated again. So the answer
+/// in a small cluster is exact.
 const STATUS_VISITS: usize = 64;
 /// Number of containers for whose scan a question of an operator waits. That takes about half a
 /// second.
@@ -40,7 +40,7 @@ const BRIEF_STEPS_MAX: usize = 64;
 const ROUND_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Scm {
-    /// Does one round of regular work. Returns whether containers are left to be judged.
+    /// Does one round of regular work. Returns whether containers are left to be evaluated.
     pub(crate) async fn tick(&self, leader: &ScmLeader) -> Result<bool, Failure> {
         self.follow_clock_back().await?;
         self.rotate_token_keys(leader).await?;
@@ -144,7 +144,7 @@ impl Scm {
         let goal = self.manage(leader, |manager, cluster, rows, _| {
             manager.watch_datanodes(cluster, rows);
             manager.revisit(cluster, rows, STATUS_VISITS);
-            Ok(manager.is_behind().then(|| manager.marks_goal()))
+            Ok(manager.is_behind().then(|| manager.dirty_goal()))
         })?;
         let Some(goal) = goal else { return Ok(true) };
 
@@ -171,7 +171,7 @@ impl Scm {
         let mut changes = self.manage(leader, |manager, cluster, rows, _| {
             let mut changes = Vec::new();
             manager.watch_datanodes(cluster, rows);
-            if !manager.has_reached(manager.marks_goal()) {
+            if !manager.has_reached(manager.dirty_goal()) {
                 return Ok(changes);
             }
             for (id, row) in cluster.nodes {
@@ -188,7 +188,7 @@ impl Scm {
             Ok(changes)
         })?;
 
-        // The findings only say when to look. Whether a datanode may go is judged from the rows.
+        // The findings only say when to look. Whether a datanode may go is evaluated from the rows.
         let leaves = |change: &command::SetDatanode| {
             matches!(
                 change.operational,

@@ -57,8 +57,9 @@ impl Scm {
         }
     }
 
-    /// Judges the process that has sent a report. Returns its standing, and whether the report counts.
-    pub(super) fn judge_process(
+    /// Evaluates the process that has sent a report. Returns its standing, and whether the report
+    /// counts.
+    pub(super) fn classify_process(
         &self,
         leader: &ScmLeader,
         report: &ReportProcess,
@@ -181,7 +182,7 @@ impl Scm {
         })?;
 
         let config = &self.config;
-        let judge = |node: NodeInfo| NodeInfo {
+        let with_state = |node: NodeInfo| NodeInfo {
             liveness: match node.silent_ms.unwrap_or(longest_silence_ms) {
                 ms if ms >= config.dead_silence_ms => LivenessInfo::Dead,
                 ms if ms >= config.stale_silence_ms => LivenessInfo::Stale,
@@ -191,7 +192,7 @@ impl Scm {
             },
             ..node
         };
-        Ok(all.into_values().map(judge).collect())
+        Ok(all.into_values().map(with_state).collect())
     }
 
     /// Adds a datanode to its node, and lists that node if nothing else has.

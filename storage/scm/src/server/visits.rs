@@ -1,7 +1,7 @@
 //! Goes through many containers in steps, between which heartbeats are answered.
 //!
-//! Each is judged from the caller's view and the present reports. The findings only say which ones
-//! are worth a look.
+//! Each is evaluated from the caller's view and the present reports. The findings only say which
+//! ones are worth a look.
 
 use std::ops::ControlFlow;
 

@@ -2,7 +2,7 @@
 //!
 //! The ids of blocks name their *origin*, the container that they were written to. Coding copies
 //! them into a new container, which the origin's row lists. The origin and the containers that it
-//! lists are *related*. One of them serves the blocks, and the others are on STANDBY.
+//! lists form a *lineage*. One of them serves the blocks, and the others are on STANDBY.
 //!
 //! ```text
 //!   begin():    origin CLOSED       coded STANDBY, its shards COPYING
@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Invariants:
-//! * Exactly one of the related containers serves, until OM has retired the origin.
-//! * Related containers belong to one OM group, so the newer one has the higher id.
+//! * Exactly one container of a lineage serves, until OM has retired the origin.
+//! * The containers of a lineage belong to one OM group, so the newer one has the higher id.
 //! * OM knows only origins. A container with another origin is never retired by itself.
 //! * Replicas are given up for shards only when all of these are built, and placed so that no
 //!   failure domain has more of them than may be lost.
@@ -70,8 +70,8 @@ pub(super) fn advance_formation(
     Ok(Reply::Done)
 }
 
-/// Returns a container and those that are related to it, the origin first.
-pub(crate) fn related(
+/// Returns all containers in a container's lineage, the origin first.
+pub(crate) fn lineage(
     rows: &impl Rows,
     id: ContainerId,
     row: &ContainerRow,
@@ -94,7 +94,7 @@ pub(crate) fn serving(
     if row.state != ContainerState::Standby {
         return Ok((id, row));
     }
-    let found = related(rows, id, &row)?.into_iter().find(|(_, row)| !row.is_standby());
+    let found = lineage(rows, id, &row)?.into_iter().find(|(_, row)| !row.is_standby());
     found.ok_or_else(|| corrupt(CONTAINER, &id.to_be_bytes()))
 }
 
@@ -119,8 +119,8 @@ pub(super) fn begin(
     if source.last_deletion != command.last_deletion {
         return Ok(Reply::Refused("the container has new deletions"));
     }
-    let mut related = related(batch, command.container, &source)?;
-    if related.iter().any(|(_, row)| row.is_standby() && row.has_kept_replicas()) {
+    let mut lineage = lineage(batch, command.container, &source)?;
+    if lineage.iter().any(|(_, row)| row.is_standby() && row.has_kept_replicas()) {
         return Ok(Reply::Refused("the container is being coded"));
     }
     let replication = Replication::Coded(command.code);
@@ -131,7 +131,7 @@ pub(super) fn begin(
     }
 
     let now_ms = advance_clock(batch, command.now_ms)?;
-    let (origin, mut origin_row) = related.remove(0);
+    let (origin, mut origin_row) = lineage.remove(0);
     let mut row = new_row(batch, replication, command.members.clone(), FIRST_GENERATION, now_ms)?;
     row.coding.origin = Some(origin);
     (row.state, row.closing_ms) = (ContainerState::Standby, source.closing_ms);
@@ -202,7 +202,7 @@ pub(super) fn discard(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Rep
         return Ok(Reply::Done);
     };
     if row.coding.origin.is_some() {
-        let (origin, mut origin_row) = related(batch, id, &row)?.remove(0);
+        let (origin, mut origin_row) = lineage(batch, id, &row)?.remove(0);
         origin_row.coding.coded.retain(|coded| *coded != id);
         save_container(batch, origin, &origin_row)?;
         row.state = ContainerState::Deleting;

@@ -174,7 +174,7 @@ pub(super) fn retire(
         ContainerState::Closing | ContainerState::Closed | ContainerState::Standby => {}
     }
 
-    for (id, mut row) in coding::related(batch, id, &row)? {
+    for (id, mut row) in coding::lineage(batch, id, &row)? {
         row.state = ContainerState::Deleting;
         row.delete_replicas();
         save_container(batch, id, &row)?;

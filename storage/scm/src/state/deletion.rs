@@ -19,7 +19,7 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError, WriteBatch};
 
 use super::Reply;
-use super::coding::related;
+use super::coding::lineage;
 use super::container::save_container;
 use crate::command::{LogDeletions, PassDeletions};
 use crate::schema::{
@@ -55,7 +55,7 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
         // A container that never existed, or is deleted, holds no blocks.
         let Some(row) = container(batch, part.container)? else { continue };
         let deletion = DeletionRow { blocks: part.blocks };
-        for (id, mut row) in related(batch, part.container, &row)? {
+        for (id, mut row) in lineage(batch, part.container, &row)? {
             if row.needs_deletions() {
                 row.last_deletion += 1;
                 save(batch, DELETION, &deletion_key(id, row.last_deletion), &deletion)?;

@@ -95,16 +95,16 @@ pub(super) fn give_back(
     batch: &mut WriteBatch<'_>,
     command: &ReturnLeases,
 ) -> Result<Reply, StoreError> {
-    let mut standing = Vec::new();
+    let mut remaining = Vec::new();
     for id in &command.leases {
         if let Some(row) = load::<LeaseRow>(batch, LEASE, &id.to_be_bytes())?
             && row.container.group() == command.group
         {
-            standing.push((id, row.request));
+            remaining.push((id, row.request));
         }
     }
 
-    for (id, request) in standing {
+    for (id, request) in remaining {
         batch.delete(LEASE, &id.to_be_bytes())?;
         batch.delete(REQUEST, &group_key(&request.to_be_bytes(), command.group))?;
     }

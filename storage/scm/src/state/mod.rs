@@ -30,7 +30,7 @@ use wire::scm::Lease;
 use wire::worker::PauseWorker;
 
 pub(crate) use self::changes::RowChanges;
-pub(crate) use self::coding::{find_serving, formation, policy, related, serving};
+pub(crate) use self::coding::{find_serving, formation, lineage, policy, serving};
 pub(crate) use self::container::{address, locate, location, replicas_min};
 pub(crate) use self::datanode::logged_domain;
 pub(crate) use self::deletion::{PASS_CONTAINERS_MAX, PURGE_MAX};

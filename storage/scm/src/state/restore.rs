@@ -280,7 +280,7 @@ impl RestoreRow {
     }
 
     /// Whether a replica was made before the restore and has not done a deletion since. All others
-    /// have been judged by the restored SCM.
+    /// have been evaluated by the restored SCM.
     pub(crate) fn predates(&self, found: &FoundReplica) -> bool {
         let id = found.container;
         let number = if wire::planted::floor_counts_group_bits() { id.0 } else { id.number() };

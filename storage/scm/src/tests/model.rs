@@ -544,13 +544,13 @@ impl ClusterModel {
             return;
         };
         assert!(
-            self.has_rot || self.holders(container) > 0,
+            self.has_rot || self.locations(container) > 0,
             "nobody holds {acknowledged:?} of {container} any more"
         );
     }
 
     /// Counts the VALID replicas that are really whole.
-    fn holders(&self, container: ContainerId) -> usize {
+    fn locations(&self, container: ContainerId) -> usize {
         let row = self.row(container);
         let holds = |replica: &&ReplicaRow| {
             let stored =
@@ -796,7 +796,7 @@ impl ClusterModel {
     fn break_disk(&mut self, id: DatanodeId, is_lost: bool) {
         let is_bearable = self.rows().iter().all(|(container, row)| {
             let has_it = row.valid().any(|replica| replica.datanode == id);
-            !has_it || self.holders(*container) > 2
+            !has_it || self.locations(*container) > 2
         });
         // A real copy may have read the bytes before the damage. So a node that is being copied
         // from is not broken.
@@ -969,9 +969,9 @@ impl ClusterModel {
                     let states: Vec<_> = row.replicas.iter().map(|replica| replica.state).collect();
                     // If no replica was ever whole, or all whole ones were lost, there is nothing
                     // to copy from.
-                    if self.holders(id) > 0 {
+                    if self.locations(id) > 0 {
                         assert_eq!(states, [ReplicaState::Valid; 3], "container {id} {row:?}");
-                        assert_eq!(self.holders(id), 3, "container {id} {row:?}");
+                        assert_eq!(self.locations(id), 3, "container {id} {row:?}");
                         let hosts = host_count(row.valid().map(|replica| replica.datanode));
                         let hosts_min = if self.domain() == FailureDomain::Node { 3 } else { 2 };
                         assert!(hosts >= hosts_min, "container {id} is misplaced: {row:?}");

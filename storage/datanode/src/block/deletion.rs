@@ -1,0 +1,320 @@
+//! Carries out SCM's orders to delete blocks, seal containers and drop replicas.
+//!
+//! A deletion has four steps, and a crash after any of them is safe. (1) One durable index commit
+//! removes the rows, writes pending punches with the extents, records the ids as deleted and
+//! records the transaction's number, which is then reported as done. (2) Writes under way to those
+//! ids are refused. (3) After the last reader has finished, the extent is punched and the hole
+//! synced. (4) The pending punch is removed. Space is never reused, so punching again after a crash
+//! is harmless.
+//!
+//! All orders that are waiting share that commit, and each file is synced once.
+//!
+//! Invariants:
+//! * An extent is punched only if its header or trailer names the block, or if it begins with zeros.
+//! * One that is torn or begins with zeros is punched only in the replica's own file, and only up to
+//!   the next header.
+//! * Repeating a deletion transaction changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use platform::disk::OpenMode;
+use wire::clock::UnixMs;
+use wire::ids::{ContainerId, Generation, LocalId};
+
+use crate::block::stored_block::ExtentReader;
+use crate::disk::Disk;
+use crate::disk::container::{BlockDeletion, Container};
+use crate::error::BlockError;
+use crate::format::extent::{Extent, PAGE_BYTES, encode_seal};
+use crate::format::file_names::file_name;
+use crate::index::{IndexBatch, IndexError};
+use crate::metrics;
+
+/// SCM's order to carry out one deletion transaction.
+pub(crate) struct DeletionOrder {
+    pub(crate) container: Arc<Container>,
+    pub(crate) transaction: u64,
+    pub(crate) blocks: Vec<LocalId>,
+    /// The transactions up to this one were done here, even if the index that recorded them is
+    /// lost. SCM forgets a transaction only after every replica has reported it.
+    pub(crate) purged: u64,
+}
+
+/// Deletes blocks durably; their space is freed once their readers have finished. Orders that are
+/// not carried out come again.
+pub(crate) fn delete_blocks(disk: &Disk, orders: Vec<DeletionOrder>) -> Result<(), BlockError> {
+    let mut by_container = BTreeMap::<_, Vec<_>>::new();
+    for order in orders {
+        by_container.entry(order.container.id()).or_default().push(order);
+    }
+
+    let (mut batch, mut deletions) = (IndexBatch::default(), Vec::new());
+    let writer = disk.index_writer.lock();
+    disk.check_index_space()?;
+    for (id, orders) in by_container {
+        disk.check(id)?;
+        deletions.extend(prepare(orders, &mut batch));
+    }
+    if deletions.is_empty() {
+        return Ok(());
+    }
+    disk.flush_index_with(batch, true, &deletions)?;
+    wire::failpoint::hit("datanode_delete_intent");
+    drop(writer);
+
+    for deletion in &deletions {
+        metrics::blocks_deleted(deletion.removed.len() as u64);
+        deletion.container.forget_unreadable(|local| deletion.blocks.contains(&local));
+        disk.changed(deletion.container.id());
+    }
+    deletions.iter().try_for_each(|deletion| punch_deleted(&deletion.container))
+}
+
+/// Adds the orders for one container to a batch. Transactions are taken only in order, because the
+/// recorded number means that all earlier ones are done too. The caller holds the index writer.
+fn prepare(mut orders: Vec<DeletionOrder>, batch: &mut IndexBatch) -> Option<BlockDeletion> {
+    orders.sort_by_key(|order| order.transaction);
+    let container = orders.first()?.container.clone();
+    let (id, mut state) = (container.id(), container.state.lock());
+    let (mut transaction, mut blocks) = (state.deletion_done, BTreeSet::new());
+    for order in orders.iter().filter(|order| Arc::ptr_eq(&order.container, &container)) {
+        if order.transaction == transaction.max(order.purged) + 1 {
+            transaction = order.transaction;
+            blocks.extend(&order.blocks);
+        } else if order.transaction > transaction {
+            tracing::warn!(container = %id, "a deletion is waiting for an earlier one");
+        }
+    }
+    // The rows of the index may describe a file that has replaced this one.
+    if state.is_dropped || transaction == state.deletion_done {
+        return None;
+    }
+
+    // The ids are recorded as deleted before the look-up. Then a write that is settled later is
+    // refused, and one settled earlier is found. OM has freed the ids forever, so they stay
+    // unwritable even if the rest fails.
+    let rows = blocks.iter().map(|local| (id, *local));
+    if state.tracks_deleted_ids() {
+        state.deleted.extend(&blocks);
+        batch.put_deleted.extend(rows.clone());
+    }
+    batch.remove_blocks.extend(rows);
+    let recent: Vec<_> = blocks.iter().map(|local| state.recent.get(local).copied()).collect();
+    let mut quarantined = state.quarantined.clone();
+    quarantined.retain(|(local, _)| blocks.contains(local));
+    drop(state);
+
+    // A damaged row does not tell what to punch. The block is deleted, but its space is not freed.
+    let find = |(local, recent): (&LocalId, Option<Extent>)| {
+        Some((*local, recent.or_else(|| container.disk.index.block(id, *local).ok()?)?))
+    };
+    let removed: Vec<_> = blocks.iter().zip(recent).filter_map(find).collect();
+    let to_punch = removed.iter().chain(&quarantined);
+    batch.put_pending_punches.extend(to_punch.map(|(local, extent)| (id, *local, *extent)));
+    batch.remove_quarantined.extend(quarantined.iter().map(|(_, extent)| (id, extent.offset)));
+    Some(BlockDeletion { container, transaction, blocks, removed, quarantined })
+}
+
+/// Punches the extents of deleted blocks that have no readers left.
+pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError> {
+    let disk = &container.disk;
+    disk.check(container.id())?;
+
+    // The lock prevents two calls from taking the same extents.
+    let _writer = disk.index_writer.lock();
+    let due: Vec<(LocalId, Extent)> = {
+        let state = container.state.lock();
+        // A copy made from this replica must find all blocks that existed when it began.
+        if state.is_dropped || state.fetches > 0 {
+            return Ok(());
+        }
+        state
+            .to_punch
+            .iter()
+            .filter(|(local, _)| !state.pins.contains_key(local))
+            .copied()
+            .collect()
+    };
+    if due.is_empty() {
+        return Ok(());
+    }
+
+    let file = container.file()?;
+    for (local, extent) in &due {
+        let size = punchable_bytes(container, *local, extent)?;
+        if size > 0 {
+            let punched = file.punch(extent.offset, size);
+            punched.map_err(|error| disk.io_failed("punch a block", error))?;
+        }
+    }
+    disk.sync("sync a punched container", container.id(), || file.sync_all())?;
+    wire::failpoint::hit("datanode_delete_punched");
+
+    let offsets: BTreeSet<u64> = due.iter().map(|(_, extent)| extent.offset).collect();
+    container.state.lock().to_punch.retain(|(_, extent)| !offsets.contains(&extent.offset));
+    disk.mark_dirty(container);
+    let batch = IndexBatch {
+        remove_pending_punches: due
+            .iter()
+            .map(|(_, extent)| (container.id(), extent.offset))
+            .collect(),
+        ..IndexBatch::default()
+    };
+    // This need not be durable: a pending punch that reappears after a crash is processed again.
+    disk.flush_index_with(batch, false, &[])
+}
+
+/// Returns how many bytes from its start may be punched of a deleted block's extent, so that a wrong
+/// index cannot destroy another block.
+fn punchable_bytes(
+    container: &Arc<Container>,
+    local: LocalId,
+    extent: &Extent,
+) -> Result<u64, BlockError> {
+    let reader = ExtentReader::new(container, local, *extent)?;
+    if reader.has_header()? || reader.has_trailer()? {
+        // A legacy file can have a repaired block in the unwritten rest of a torn extent.
+        let is_torn = extent.length == 0;
+        return if is_torn { reader.bytes_before_next_header() } else { Ok(extent.size) };
+    }
+    // A crash may have interrupted its punch.
+    let head = reader.read(0, container.layout.header_bytes() as u64)?;
+    if head.as_ref().is_some_and(|head| head.iter().all(|byte| *byte == 0)) {
+        let is_another = container.is_another_file(&*container.file()?);
+        return if is_another { Ok(0) } else { reader.bytes_before_next_header() };
+    }
+
+    // A bad sector takes both ends of a small block. That costs its space, and nothing else.
+    let (head, salt) = (head.unwrap_or_default(), &container.header.salt);
+    if container.layout.decode_header(&head, extent.offset, salt).is_some() {
+        container.record_damage("the extent of a deleted block belongs to another block: kept");
+    } else {
+        tracing::info!(block = %container.block(local), "kept the space of a damaged extent");
+    }
+    Ok(0)
+}
+
+/// Stops taking blocks and seals the container durably once no write is under way. Call it again
+/// until it is sealed.
+pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
+    let disk = &container.disk;
+    disk.check(container.id())?;
+
+    {
+        let mut state = container.state.lock();
+        state.is_closing = true;
+        if state.is_sealed || state.is_dropped || !state.in_flight.is_empty() {
+            return Ok(());
+        }
+    }
+
+    disk.flush_index(true)?;
+    seal(container)
+}
+
+/// Cuts off unused space and writes the seal. The index must be durable, and no write may be under
+/// way.
+pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
+    let disk = &container.disk;
+    // The lock keeps the file from being grown or zero-filled meanwhile. Later attempts see that it
+    // is sealed.
+    let _growth = container.growth.lock();
+    let end = {
+        let state = container.state.lock();
+        if state.is_sealed || state.is_dropped {
+            return Ok(());
+        }
+        state.next_offset
+    };
+
+    let file = container.file()?;
+    if state_end(container) > end {
+        file.set_length(end).map_err(|error| disk.io_failed("cut a container", error))?;
+    }
+    file.write_at(PAGE_BYTES, &[&encode_seal(&container.header, end, 0)])
+        .map_err(|error| disk.io_failed("seal a container", error))?;
+    disk.sync("seal a container", container.id(), || file.sync_data())?;
+    wire::failpoint::hit("datanode_container_sealed");
+
+    {
+        let mut state = container.state.lock();
+        state.is_sealed = true;
+        state.deleted = Default::default();
+        (state.allocated_end, state.zeroed_end) = (end, end);
+    }
+    disk.mark_dirty(container);
+    disk.changed(container.id());
+    tracing::info!(container = %container.id(), "container sealed");
+
+    // The seal rejects every write, so single rows are not needed. This need not be durable: rows
+    // that reappear do no harm.
+    let _writer = disk.index_writer.lock();
+    let batch = IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
+    if let Err(error) = disk.flush_index_with(batch, false, &[]) {
+        tracing::warn!(
+            container = %container.id(),
+            %error,
+            "barred ids of a sealed container keep their rows"
+        );
+    }
+    Ok(())
+}
+
+fn state_end(container: &Container) -> u64 {
+    container.state.lock().allocated_end
+}
+
+/// Drops a replica. The tombstone is durable before the file is removed.
+pub(crate) fn drop_replica(container: &Arc<Container>, now_ms: UnixMs) -> Result<(), BlockError> {
+    let disk = &container.disk;
+    disk.check(container.id())?;
+    container.state.lock().is_dropped = true;
+    disk.drop_replica(container.id(), container.header.generation, now_ms)?;
+    remove_file(disk, container.id())?;
+    tracing::info!(container = %container.id(), "container replica dropped");
+    Ok(())
+}
+
+/// Drops what a disk still has of a replica that is not in service: its rows, its file, or both.
+pub(crate) fn drop_leftovers(
+    disk: &Disk,
+    id: ContainerId,
+    generation: Generation,
+    now_ms: UnixMs,
+) -> Result<(), BlockError> {
+    disk.check(id)?;
+    let has_file = match disk.io.open(&file_name(id), OpenMode::Existing) {
+        Ok(_) => true,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => false,
+        // The disk may be fine, for example if the process cannot open more files.
+        Err(error) => return Err(BlockError::from_io(error)),
+    };
+
+    let row = disk.index.container(id);
+    // A damaged row counts as present.
+    let has_row = match row {
+        Ok(row) => row.is_some(),
+        Err(IndexError::Corrupt(_)) => true,
+        Err(error) => return Err(BlockError::Index(error.to_string())),
+    };
+
+    if has_file || has_row {
+        disk.drop_replica(id, generation, now_ms)?;
+    }
+    if has_file {
+        remove_file(disk, id)?;
+        tracing::info!(container = %id, "deleted the file of a lost replica");
+    }
+    Ok(())
+}
+
+fn remove_file(disk: &Disk, id: ContainerId) -> Result<(), BlockError> {
+    let removed = match disk.io.remove(&file_name(id)) {
+        // Somebody else has removed it.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| disk.io.sync_names()),
+    };
+    removed.map_err(|error| disk.io_failed("remove a container", error))
+}

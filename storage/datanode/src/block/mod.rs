@@ -1,0 +1,11 @@
+//! Block I/O: writing, reading and deleting the blocks of a replica.
+//!
+//! Disks lose unsynced writes and corrupt stored data. So `write` acknowledges a block only after
+//! the group commit has synced it, and `read` verifies every chunk before sending it.
+//! `stored_block` reads what is left of a damaged block. `deletion` frees a block's space after its
+//! last reader.
+
+pub(crate) mod deletion;
+pub(crate) mod read;
+pub(crate) mod stored_block;
+pub(crate) mod write;

@@ -1,0 +1,37 @@
+//! Admission control for the read-backs that SCM orders.
+//!
+//! SCM repeats an order until it is answered, and each one reads many blocks. The queue drops the
+//! repeats and limits how many read concurrently, so that the disk still serves clients.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+/// Maximum number of SCM's read-backs that wait or run. SCM repeats those that do not fit.
+const READ_BACKS_MAX: usize = 16;
+/// Maximum number of them that read at once, so that the disks still serve clients.
+const READING_MAX: usize = 2;
+
+/// The read-backs that SCM has ordered and that are not answered yet.
+pub(crate) struct ReadBackQueue {
+    tickets: Mutex<BTreeSet<u64>>,
+    pub(crate) slots: Semaphore,
+}
+
+impl ReadBackQueue {
+    pub(crate) fn new() -> Self {
+        Self { tickets: Mutex::default(), slots: Semaphore::new(READING_MAX) }
+    }
+
+    /// Records an order. Returns false if it is a repeat or the queue is full.
+    pub(crate) fn admit(&self, ticket: u64) -> bool {
+        let mut tickets = self.tickets.lock();
+        tickets.len() < READ_BACKS_MAX && tickets.insert(ticket)
+    }
+
+    /// Forgets an order that has ended, so that a repeat of it is accepted.
+    pub(crate) fn end(&self, ticket: u64) {
+        self.tickets.lock().remove(&ticket);
+    }
+}

@@ -1,0 +1,101 @@
+//! Guards for the parts of a container file that a writer or a reader is using.
+//!
+//! A request can be cancelled at any await. Without cleanup, a cancelled write would keep its block
+//! id busy, and a cancelled read would keep a deleted block's space allocated. These guards release
+//! both when they are dropped.
+
+use std::sync::Arc;
+
+use wire::ids::LocalId;
+
+use super::{Container, ContainerInner};
+use crate::error::BlockError;
+use crate::format::extent::{Extent, ExtentHeader};
+
+/// Space allocated to one write. Dropping this before the write is durable undoes the write and
+/// punches its bytes.
+pub(crate) struct ExtentReservation {
+    pub(crate) container: Arc<Container>,
+    pub(crate) header: ExtentHeader,
+    pub(crate) offset: u64,
+    pub(crate) size: u64,
+    pub(super) is_settled: bool,
+}
+
+impl ExtentReservation {
+    pub(crate) fn local(&self) -> LocalId {
+        self.header.block.local
+    }
+
+    /// Makes `extent` the one that readers of a repaired block get. Call only after its bytes were
+    /// synced and read back.
+    pub(crate) fn settle_repair(mut self, state: &mut ContainerInner, extent: Extent) {
+        self.is_settled = true;
+        state.in_flight.remove(&self.offset);
+        state.recent.insert(self.local(), extent);
+    }
+
+    /// Records the block as durable. Call only after its bytes were synced.
+    pub(crate) fn settle(mut self, extent: Extent) -> Result<(), BlockError> {
+        let container = self.container.clone();
+        let mut state = container.state.lock();
+        if state.is_dropped || state.deleted.contains(&self.local()) {
+            drop(state);
+            return Err(BlockError::Refused(container.id(), "the block was deleted meanwhile"));
+        }
+
+        self.is_settled = true;
+        state.in_flight.remove(&self.offset);
+        state.writing.remove(&self.local());
+        state.recent.insert(self.local(), extent);
+        state.add_block(&extent);
+        drop(state);
+
+        container.disk.mark_dirty(&container);
+        Ok(())
+    }
+}
+
+impl Drop for ExtentReservation {
+    fn drop(&mut self) {
+        if self.is_settled {
+            return;
+        }
+        // Punch first: no checkpoint passes the extent while it is in `in_flight`.
+        if !self.container.disk.is_failed()
+            && let Ok(file) = self.container.file()
+            && let Err(error) = file.punch(self.offset, self.size)
+        {
+            tracing::warn!(
+                block = %self.header.block,
+                %error,
+                "cannot free the extent of a failed write"
+            );
+        }
+
+        let mut state = self.container.state.lock();
+        state.in_flight.remove(&self.offset);
+        state.writing.remove(&self.local());
+        drop(state);
+        self.container.disk.mark_dirty(&self.container);
+    }
+}
+
+/// A block that is not punched while this lives.
+pub(crate) struct PinnedBlock {
+    pub(crate) container: Arc<Container>,
+    pub(crate) local: LocalId,
+    pub(crate) extent: Extent,
+}
+
+impl Drop for PinnedBlock {
+    fn drop(&mut self) {
+        let mut state = self.container.state.lock();
+        if let Some(count) = state.pins.get_mut(&self.local) {
+            *count -= 1;
+            if *count == 0 {
+                state.pins.remove(&self.local);
+            }
+        }
+    }
+}

@@ -1,0 +1,654 @@
+//! A disk in service: its files, its index, the writers waiting for its next sync, and whether it
+//! still works.
+//!
+//! ```text
+//! DISK/ identity   whose disk it is       lock        held while the process lives
+//!       index.redb the index              clean       exists only after an orderly shutdown
+//!       ballast    space for the index when the disk is full
+//!       <id>.container                    one file per container
+//! ```
+//!
+//! Three loops serve a disk: one commits (`group_commit`), one updates the index, one zero-fills
+//! ahead. Each is a `platform::actor`, a thread in production.
+//!
+//! ```text
+//!   in service --many reads fail--> failing: SCM replaces its replicas
+//!       `--a write or sync fails--> failed: nothing is written, but sealed replicas are still read
+//!                                     `--it vanishes, or its index fails--> gone: nothing is read
+//! ```
+//!
+//! After a failed write it is unknown what the disk holds. Finding out means reading all of it past
+//! the page cache, which the next start does. Reads stay safe, because every chunk is checked.
+//! Errors that say nothing about the disk (`platform::disk::is_process_error`) must never count.
+//!
+//! Invariant: once [`Disk::is_failed`] is true, no write to this disk is answered with success.
+//!
+//! Not here: opening and recovering a disk (`open`, `recovery`).
+
+pub(crate) mod container;
+pub(crate) mod file_cache;
+pub(crate) mod group_commit;
+pub(crate) mod load;
+pub(crate) mod scrub_history;
+pub(crate) mod space;
+pub(crate) mod throttle;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use platform::actor::{self, ActorExit};
+use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
+use tokio::sync::mpsc;
+use wire::clock::UnixMs;
+use wire::health::DiskFigures;
+use wire::ids::{ContainerId, Generation};
+use wire::limits::{BLOCK_BYTES_DEFAULT, CONTAINERS_PER_DISK_MIN, container_share_bytes};
+
+use crate::config::DatanodeConfig;
+use crate::disk::container::{BlockDeletion, Container};
+use crate::disk::file_cache::FileCache;
+use crate::disk::group_commit::CommitQueue;
+use crate::disk::load::DiskLoad;
+use crate::disk::scrub_history::ScrubHistory;
+use crate::disk::space::{INDEX_FREE_BYTES_MIN, SpaceAccounting, SpaceUse};
+use crate::disk::throttle::{BackgroundThrottle, SEEK_BYTES};
+use crate::error::BlockError;
+use crate::format::file_names::{BALLAST_NAME, CLEAN_NAME, TEST_NAME};
+use crate::format::identity::{IDENTITY_NAME, Identity};
+use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
+use crate::metrics::BlockMetrics;
+
+/// Maximum number of bytes of a block that are written at once. That is a gateway's usual last block.
+pub(crate) const WRITE_BYTES_MAX: u64 = BLOCK_BYTES_DEFAULT + BLOCK_BYTES_DEFAULT / 8;
+/// Maximum number of bytes that wait in memory for one disk.
+const RECEIVE_BYTES_MAX: usize = 3 * WRITE_BYTES_MAX as usize;
+/// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
+/// written at once.
+const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
+/// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as
+/// many.
+const INDEXER_QUEUE: usize = 1;
+/// Maximum number of containers waiting to be zero-filled. Others are left out, since their next
+/// writer asks again.
+const PREPARE_QUEUE: usize = 64;
+/// Maximum number of failed reads since the start of the process. After more, the disk is
+/// failing.
+const READ_ERRORS_MAX: u64 = 64;
+/// Number of changes waiting for the index above which its loop is woken early.
+const RECENT_WAKE: usize = 4096;
+
+/// One disk.
+pub(crate) struct Disk {
+    pub(crate) io: Arc<dyn DiskIo>,
+    pub(crate) index: Index,
+    pub(crate) files: Arc<FileCache>,
+    pub(crate) commits: CommitQueue,
+    pub(crate) load: Arc<DiskLoad>,
+    pub(crate) metrics: BlockMetrics,
+    /// One permit for each byte of long blocks that may wait in memory.
+    pub(crate) receive_memory: Arc<tokio::sync::Semaphore>,
+    pub(crate) throttle: Arc<BackgroundThrottle>,
+    /// Locked while the reads of one range are queued. Once the device's queue is full, it takes
+    /// those of several threads in turns, and a hard disk would seek for each.
+    pub(crate) sweep_turn: Mutex<()>,
+    pub(crate) index_writer: Mutex<()>,
+    pub(crate) scrub: ScrubHistory,
+    /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
+    pub(crate) can_punch: bool,
+    /// The stored bytes from which a container of three replicas begins no further block. The
+    /// reserve is made for shards of such containers. SCM closes them only a heartbeat later, which
+    /// is too late on a small, fast disk.
+    pub(crate) convertible_bytes_max: u64,
+    /// The length of a file from which it begins no further block, if the disk cannot punch holes.
+    /// Half of it fits into the part of the reserve that a rewrite may use.
+    pub(crate) rewritable_bytes_max: u64,
+    config: DatanodeConfig,
+    growth_step: u64,
+    pub(crate) space_accounting: SpaceAccounting,
+    failed: AtomicBool,
+    is_gone: AtomicBool,
+    /// Held during a sync. See [`Disk::sync`].
+    syncing: Mutex<()>,
+    /// Content of the identity file at the start.
+    identity: Vec<u8>,
+    read_errors: AtomicU64,
+    big_writes: AtomicUsize,
+    dirty: Mutex<BTreeMap<ContainerId, Arc<Container>>>,
+    changes: Arc<ChangedContainers>,
+    is_stopping: AtomicBool,
+    recent_count: AtomicUsize,
+    /// Since when the index holds commits that are not durable, on the steady clock; 0 if there are
+    /// none.
+    unsaved_since_ns: AtomicU64,
+    indexer: mpsc::Sender<()>,
+    preparer: mpsc::Sender<Option<Arc<Container>>>,
+    /// The receiving ends of the queues, until the loops are started.
+    inboxes: Mutex<Option<DiskInboxes>>,
+}
+
+struct DiskInboxes {
+    indexer: mpsc::Receiver<()>,
+    preparer: mpsc::Receiver<Option<Arc<Container>>>,
+}
+
+/// Containers with changes that SCM does not know yet. `urgent` makes the next report come early.
+#[derive(Default)]
+pub(crate) struct ChangedContainers {
+    changed: Mutex<BTreeSet<ContainerId>>,
+    pub(crate) urgent: tokio::sync::Notify,
+}
+
+impl ChangedContainers {
+    pub(crate) fn add(&self, container: ContainerId) {
+        self.changed.lock().insert(container);
+    }
+
+    pub(crate) fn add_all(&self, containers: &BTreeSet<ContainerId>) {
+        self.changed.lock().extend(containers);
+    }
+
+    pub(crate) fn take(&self) -> BTreeSet<ContainerId> {
+        std::mem::take(&mut *self.changed.lock())
+    }
+}
+
+impl Disk {
+    pub(crate) fn new(
+        io: Arc<dyn DiskIo>,
+        index: Index,
+        files: Arc<FileCache>,
+        changes: Arc<ChangedContainers>,
+        config: &DatanodeConfig,
+        space: DiskSpace,
+        identity: &Identity,
+    ) -> Arc<Self> {
+        let (indexer, indexer_inbox) = mpsc::channel(INDEXER_QUEUE);
+        let (preparer, preparer_inbox) = mpsc::channel(PREPARE_QUEUE);
+        let inboxes = DiskInboxes { indexer: indexer_inbox, preparer: preparer_inbox };
+
+        // Half of this must hold what is left of a half-empty container on a full disk.
+        let largest = config.container_bytes_max.min(space.capacity / CONTAINERS_PER_DISK_MIN);
+        let rewrite_reserve = if io.can_punch() { 0 } else { largest + largest / 4 };
+
+        // It must also hold shards (see `SpaceUse::Conversion`).
+        let (shard_reserve, convertible_bytes_max) = match config.reserves_shard_space {
+            true => (largest + largest / 4, container_share_bytes(space.capacity)),
+            false => (0, u64::MAX),
+        };
+        let reserve = config.reserve_bytes.max(rewrite_reserve).max(shard_reserve);
+        let page = crate::format::extent::PAGE_BYTES;
+        let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
+        Arc::new(Self {
+            scrub: ScrubHistory::default(),
+            can_punch: io.can_punch(),
+            convertible_bytes_max,
+            rewritable_bytes_max: if io.can_punch() { u64::MAX } else { largest },
+            io,
+            index,
+            files,
+            commits: CommitQueue::default(),
+            load: Arc::default(),
+            metrics: BlockMetrics::new(),
+            receive_memory: tokio::sync::Semaphore::new(RECEIVE_BYTES_MAX).into(),
+            throttle: Arc::default(),
+            sweep_turn: Mutex::new(()),
+            index_writer: Mutex::new(()),
+            config: config.clone(),
+            growth_step: step,
+            space_accounting: SpaceAccounting::new(reserve.min(space.capacity / 16)),
+            syncing: Mutex::new(()),
+            failed: AtomicBool::new(false),
+            is_gone: AtomicBool::new(false),
+            identity: identity.encode(),
+            read_errors: AtomicU64::new(0),
+            big_writes: AtomicUsize::new(0),
+            dirty: Mutex::new(BTreeMap::new()),
+            changes,
+            is_stopping: AtomicBool::new(false),
+            recent_count: AtomicUsize::new(0),
+            unsaved_since_ns: AtomicU64::new(0),
+            indexer,
+            preparer,
+            inboxes: Mutex::new(Some(inboxes)),
+        })
+    }
+
+    /// Starts the disk's loops. Call it once, inside a runtime.
+    pub(crate) fn start(self: &Arc<Self>) -> io::Result<Vec<ActorExit>> {
+        let inboxes = self.inboxes.lock().take().zip(self.commits.take_inbox());
+        let (inboxes, commits) =
+            inboxes.ok_or_else(|| io::Error::other("a disk is started once"))?;
+
+        let (commit, index, prepare) = (self.clone(), self.clone(), self.clone());
+        let ended = vec![
+            actor::start("dn-commit", commits, move |inputs| commit.commits.step(&commit, inputs))?,
+            actor::start("dn-index", inboxes.indexer, move |inputs| {
+                inputs.clear();
+                index.update_index()
+            })?,
+            actor::start("dn-prepare", inboxes.preparer, move |inputs| {
+                prepare.prepare_files(inputs)
+            })?,
+        ];
+        Ok(ended)
+    }
+
+    /// Wakes the index loop if it has something to do, and returns whether it did.
+    pub(crate) fn wake_index(&self) -> bool {
+        let is_in_service = !self.is_stopping() && !self.is_failed();
+        is_in_service && self.has_index_work() && self.indexer.try_send(()).is_ok()
+    }
+
+    pub(crate) fn growth_step(&self) -> u64 {
+        self.growth_step
+    }
+
+    pub(crate) fn container_bytes_max(&self) -> u64 {
+        self.config.container_bytes_max
+    }
+
+    pub(crate) fn prepare_ahead(&self) -> u64 {
+        self.growth_step.min(PREPARE_AHEAD_BYTES)
+    }
+
+    /// Whether nothing may be written.
+    pub(crate) fn is_failed(&self) -> bool {
+        self.failed.load(Ordering::Acquire)
+    }
+
+    /// Whether nothing can be read either.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.is_gone.load(Ordering::Acquire)
+    }
+
+    /// Whether its replicas must be replaced.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failed() || self.read_errors.load(Ordering::Relaxed) > READ_ERRORS_MAX
+    }
+
+    pub(crate) fn figures(&self) -> DiskFigures {
+        DiskFigures {
+            is_failing: self.is_failing(),
+            is_gone: self.is_gone(),
+            ..self.load.figures()
+        }
+    }
+
+    /// Returns an error if the disk cannot be read.
+    pub(crate) fn check_readable(&self, container: ContainerId) -> Result<(), BlockError> {
+        if self.is_gone() { Err(BlockError::DiskFailed(container)) } else { Ok(()) }
+    }
+
+    /// Returns how its existing files are opened.
+    pub(crate) fn open_mode(&self) -> OpenMode {
+        if self.is_failed() { OpenMode::ReadOnly } else { OpenMode::Existing }
+    }
+
+    /// Returns an error if the disk may not be written.
+    pub(crate) fn check(&self, container: ContainerId) -> Result<(), BlockError> {
+        if self.is_failed() { Err(BlockError::DiskFailed(container)) } else { Ok(()) }
+    }
+
+    /// Takes the disk out of service, also for reads.
+    pub(crate) fn lose(&self, doing: &str, error: &dyn std::fmt::Display) {
+        if !self.is_gone.swap(true, Ordering::AcqRel) && self.is_failed() {
+            tracing::error!(disk = %self.io.name(), doing, %error, "a failed disk is no longer read");
+            self.changes.urgent.notify_one();
+        }
+        self.fail(doing, error);
+    }
+
+    /// Takes the disk out of service for writes.
+    pub(crate) fn fail(&self, doing: &str, error: &dyn std::fmt::Display) {
+        if !self.failed.swap(true, Ordering::AcqRel) {
+            tracing::error!(disk = %self.io.name(), doing, %error, "disk taken out of service");
+            self.changes.urgent.notify_one();
+        }
+    }
+
+    /// Handles an error. A full disk stays in service, and so does one whose process lacks open
+    /// files or memory.
+    pub(crate) fn io_failed(&self, doing: &str, error: io::Error) -> BlockError {
+        let error = BlockError::from_io(error);
+        if let BlockError::Io(source) = &error {
+            self.fail(doing, source);
+        }
+        error
+    }
+
+    /// Handles a failed read. A bad sector only loses what is stored there. A disk with many
+    /// of them is failing, and one that does not respond at all is gone.
+    pub(crate) fn read_failed(&self, doing: &str, error: io::Error) -> BlockError {
+        if is_process_error(&error) {
+            return BlockError::Short(error);
+        }
+        let count = self.read_errors.fetch_add(1, Ordering::Relaxed) + 1;
+        tracing::error!(disk = %self.io.name(), doing, %error, count, "a disk read failed");
+        self.probe();
+        self.changes.urgent.notify_one();
+        BlockError::Unreadable
+    }
+
+    /// Checks that the disk is still there and still the same. It reads the identity from the
+    /// medium, through a file opened for writing, to notice a disk that was pulled out, unmounted,
+    /// replaced or remounted read-only.
+    pub(crate) fn probe(&self) {
+        if self.is_gone() {
+            return;
+        }
+
+        let mode = self.open_mode();
+        let found = self.io.open(IDENTITY_NAME, mode).and_then(|file| {
+            file.drop_cached(u64::MAX)?;
+            file.read_at(0, self.identity.len() + 1)
+        });
+        match found {
+            Ok(bytes) if bytes == self.identity => self.load.record_progress(),
+            Ok(_) => self.lose("check the disk", &"its identity has changed"),
+            // This says nothing about the disk. The next probe will tell.
+            Err(error) if is_process_error(&error) => {}
+            Err(error) if mode == OpenMode::ReadOnly => self.lose("check the disk", &error),
+            Err(error) => {
+                self.fail("check the disk", &error);
+                self.probe();
+            }
+        }
+    }
+
+    /// Writes `bytes` to a file of their own, to find out whether a slow disk has recovered.
+    pub(crate) fn test_speed(&self, bytes: u64) -> Result<(), BlockError> {
+        let claim = self.claim(SpaceUse::Data, bytes).ok();
+        let Some(_claim) = claim.filter(|_| !self.is_failed()) else { return Ok(()) };
+        let failed = |error| self.io_failed("test the speed", error);
+        // Some file systems do not store zeros.
+        let data = wire::random::array::<4096>().repeat(bytes as usize / 4096);
+        let file = self.io.open(TEST_NAME, OpenMode::Fresh).map_err(failed)?;
+
+        let begun_ns = wire::clock::steady_ns();
+        let written = file.write_at(0, &[&data]).and_then(|()| file.sync_data());
+        if written.is_ok() {
+            self.load.record_test(bytes, wire::clock::steady_ns() - begun_ns);
+        }
+        written.and(self.io.remove(TEST_NAME)).map_err(failed)
+    }
+
+    /// Runs one sync of a container's file. Any error, even that the disk is full, takes the disk
+    /// out of service.
+    ///
+    /// Only one sync runs at a time, and a failure is marked before the next one begins. The kernel
+    /// reports a failed write-back only once per open file. A second sync of the same file would
+    /// succeed although the bytes are lost, and the writes it covers would be acknowledged.
+    pub(crate) fn sync(
+        &self,
+        doing: &str,
+        container: ContainerId,
+        sync: impl FnOnce() -> io::Result<()>,
+    ) -> Result<(), BlockError> {
+        let _wait = self.load.begin_wait();
+        let _one_at_a_time = self.syncing.lock();
+        self.check(container)?;
+        sync().map_err(|error| {
+            self.fail(doing, &error);
+            BlockError::DiskFailed(container)
+        })?;
+        self.load.record_progress();
+        self.throttle.record_client_work(SEEK_BYTES);
+        Ok(())
+    }
+
+    /// Returns size and free space. A disk that cannot tell them leaves service.
+    pub(crate) fn space(&self) -> Result<DiskSpace, BlockError> {
+        self.io.space().map_err(|error| self.io_failed("query the free space", error))
+    }
+
+    /// Returns an error if there may be too little space for the index. Removes the ballast first
+    /// if that is needed.
+    pub(crate) fn check_index_space(&self) -> Result<(), BlockError> {
+        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
+            return Ok(());
+        }
+        if self.io.remove(BALLAST_NAME).is_ok() {
+            tracing::warn!(
+                disk = %self.io.name(),
+                "disk is full: released its reserved space for the index"
+            );
+        }
+        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
+            Ok(())
+        } else {
+            Err(BlockError::DiskFull)
+        }
+    }
+
+    /// Creates the ballast again once there is plenty of free space.
+    pub(crate) fn restore_ballast(&self) {
+        let Ok(space) = self.space() else { return };
+        let bytes = self.config.ballast_bytes.min(space.capacity / 64);
+        let is_scarce = self.available_for_blocks() < 2 * bytes;
+        let is_wanted = bytes > 0 && !self.is_failed() && !is_scarce;
+        if !is_wanted || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
+            return;
+        }
+        let made =
+            self.io.open(BALLAST_NAME, OpenMode::Fresh).and_then(|file| file.allocate(0, bytes));
+        if let Err(error) = made {
+            tracing::warn!(disk = %self.io.name(), %error, "cannot reserve space for the index");
+        }
+    }
+
+    /// Returns the free space that blocks may still take. SCM places containers by this number.
+    pub(crate) fn available_for_blocks(&self) -> u64 {
+        if self.is_failed() { 0 } else { self.available_for(SpaceUse::Data).unwrap_or(0) }
+    }
+
+    /// Marks that a large write is under way. This pauses zero-filling ahead, which large writes do
+    /// not need.
+    pub(crate) fn big_write(self: &Arc<Self>) -> BigWriteGuard {
+        self.big_writes.fetch_add(1, Ordering::Relaxed);
+        BigWriteGuard(self.clone())
+    }
+
+    pub(crate) fn has_big_writes(&self) -> bool {
+        self.big_writes.load(Ordering::Relaxed) > 0
+    }
+
+    /// Asks for zero-filling ahead.
+    pub(crate) fn prepare_soon(&self, container: &Arc<Container>) {
+        if !self.has_big_writes() {
+            // If the queue is full, the next writer asks again.
+            let _ = self.preparer.try_send(Some(container.clone()));
+        }
+    }
+
+    /// Notes that the container's row or blocks have changed and must go to the index and to SCM.
+    pub(crate) fn mark_dirty(&self, container: &Arc<Container>) {
+        {
+            let mut dirty = self.dirty.lock();
+            if self.is_failed() && self.is_stopping() {
+                return;
+            }
+            // A late reader may have marked a replica that this one has replaced.
+            let marked = dirty.entry(container.id()).or_insert_with(|| container.clone());
+            if !Arc::ptr_eq(marked, container) && marked.state.lock().is_dropped {
+                *marked = container.clone();
+            }
+        }
+        self.changes.add(container.id());
+        self.recent_count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Notes a change that SCM should learn of soon.
+    pub(crate) fn changed(&self, container: ContainerId) {
+        self.changes.add(container);
+        self.changes.urgent.notify_one();
+    }
+
+    /// Called after each batch of writes. Wakes the index loop early if many changes wait.
+    pub(crate) fn settled(&self) {
+        if self.recent_count.load(Ordering::Relaxed) > RECENT_WAKE {
+            // If the queue is full, the loop wakes up anyway.
+            let _ = self.indexer.try_send(());
+        }
+    }
+
+    /// Writes all waiting changes to the index, durably if `is_durable`. Contains only blocks whose
+    /// bytes are synced.
+    pub(crate) fn flush_index(&self, is_durable: bool) -> Result<(), BlockError> {
+        let _writer = self.index_writer.lock();
+        self.flush_index_with(IndexBatch::default(), is_durable, &[])
+    }
+
+    /// Commits `batch` together with all waiting changes. The caller holds the index writer. A
+    /// deletion changes its container's numbers in memory after the commit; if the commit fails,
+    /// the containers' state is unchanged.
+    pub(crate) fn flush_index_with(
+        &self,
+        mut batch: IndexBatch,
+        is_durable: bool,
+        deletions: &[BlockDeletion],
+    ) -> Result<(), BlockError> {
+        if self.is_failed() {
+            return Err(BlockError::Index("the disk is out of service".to_owned()));
+        }
+        // Checked before anything is taken from the containers, so that all changes keep waiting if
+        // there is no space.
+        self.check_index_space()?;
+
+        batch.put_disk_rows.extend(self.scrub.take_unsaved_repairs());
+        let best_rate = self.load.take_unsaved_best_rate();
+        batch.put_disk_rows.extend(best_rate.map(|rate| DiskRow::BestRate.with(&rate)));
+        let mut dirty = std::mem::take(&mut *self.dirty.lock());
+        let deletions: BTreeMap<_, _> =
+            deletions.iter().map(|it| (it.container.id(), it)).collect();
+        for deletion in deletions.values() {
+            dirty.insert(deletion.container.id(), deletion.container.clone());
+        }
+        self.recent_count.store(0, Ordering::Relaxed);
+        let deletion_of = |id: ContainerId| deletions.get(&id).copied();
+        let collected: Vec<_> = dirty
+            .iter()
+            .map(|(id, container)| container.collect(&mut batch, deletion_of(*id)))
+            .collect();
+
+        if is_durable {
+            wire::failpoint::hit("datanode_index_checkpoint");
+        }
+        if let Err(error) = self.index.commit(&batch, is_durable) {
+            // redb accepts no writes after an error, so blocks could no longer be recorded here.
+            self.lose("write the index", &error);
+            return Err(BlockError::Index(error.to_string()));
+        }
+
+        for ((id, container), locals) in dirty.iter().zip(&collected) {
+            container.collected(locals, deletion_of(*id));
+        }
+        let (saved, unsaved) =
+            if is_durable { (true, 0) } else { (false, wire::clock::steady_ns().max(1)) };
+        if saved || self.unsaved_since_ns.load(Ordering::Relaxed) == 0 {
+            self.unsaved_since_ns.store(unsaved, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Makes the next start read the file of a container, whatever its row says. The caller holds
+    /// the index writer.
+    pub(crate) fn unsettle(&self, container: ContainerId) -> Result<(), BlockError> {
+        let row = match self.index.container(container) {
+            Ok(Some(row)) => ContainerRow { is_settled: false, ..row },
+            Ok(None) | Err(IndexError::Corrupt(_)) => return Ok(()),
+            Err(error) => return Err(BlockError::Index(error.to_string())),
+        };
+        let batch = IndexBatch { put_containers: vec![(container, row)], ..IndexBatch::default() };
+        self.flush_index_with(batch, true, &[])
+    }
+
+    fn is_checkpoint_due(&self) -> bool {
+        let since_ns = self.unsaved_since_ns.load(Ordering::Relaxed);
+        let age_ns = wire::clock::steady_ns().saturating_sub(since_ns);
+        since_ns != 0 && age_ns >= self.config.index_checkpoint_ms * 1_000_000
+    }
+
+    fn has_index_work(&self) -> bool {
+        !self.dirty.lock().is_empty()
+            || self.scrub.has_unsaved_repairs()
+            || self.is_checkpoint_due()
+    }
+
+    fn update_index(&self) -> ControlFlow<()> {
+        if self.is_stopping() || self.is_failed() {
+            return ControlFlow::Break(());
+        }
+        if self.has_index_work() {
+            // An error means that the disk has left service or is full. The next step tries again.
+            let _ = self.flush_index(self.is_checkpoint_due());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn prepare_files(&self, containers: &mut Vec<Option<Arc<Container>>>) -> ControlFlow<()> {
+        // None only wakes the loop.
+        for container in containers.drain(..).flatten() {
+            if self.is_stopping() || self.is_failed() {
+                return ControlFlow::Break(());
+            }
+            // An error means that the disk has left service or is full. Both are noticed elsewhere.
+            let _ = container.prepare();
+        }
+        if self.is_stopping() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Stops the loops. Later writers are refused.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.commits.close();
+        // A failed disk never writes its index. Its containers refer to it, so they would leak it.
+        if self.is_failed() {
+            drop(std::mem::take(&mut *self.dirty.lock()));
+        }
+        // If the queues are full, the loops wake up anyway.
+        let _ = self.indexer.try_send(());
+        let _ = self.preparer.try_send(None);
+    }
+
+    /// Makes everything durable and marks the orderly shutdown. Call it after the loops have ended.
+    pub(crate) fn finish(&self) -> Result<(), BlockError> {
+        self.flush_index(true)?;
+        let failed = |error| self.io_failed("record the clean shutdown", error);
+        let file = self.io.open(CLEAN_NAME, OpenMode::Fresh).map_err(failed)?;
+        file.sync_all().map_err(failed)?;
+        self.io.sync_names().map_err(failed)
+    }
+
+    /// Drops a replica for good: from now on its tombstone refuses it, whatever is left of it on
+    /// the disk.
+    pub(crate) fn drop_replica(
+        &self,
+        container: ContainerId,
+        generation: Generation,
+        now_ms: UnixMs,
+    ) -> Result<(), BlockError> {
+        let _writer = self.index_writer.lock();
+        let batch = IndexBatch {
+            drop_container: Some((container, generation, now_ms)),
+            ..IndexBatch::default()
+        };
+        self.flush_index_with(batch, true, &[])
+    }
+}
+
+/// Pauses zero-filling ahead while it lives.
+pub(crate) struct BigWriteGuard(Arc<Disk>);
+
+impl Drop for BigWriteGuard {
+    fn drop(&mut self) {
+        self.0.big_writes.fetch_sub(1, Ordering::Relaxed);
+    }
+}

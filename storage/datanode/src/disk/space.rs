@@ -1,0 +1,146 @@
+//! Accounting of a disk's free space.
+//!
+//! Whoever takes space claims it first, so no two count on the same bytes. A claim lasts until the
+//! file system has allocated them. The last free bytes are the *reserve*. Only work that frees space
+//! in the end may take from it, so a full disk can still be repaired and coded.
+//!
+//! Not here: the ballast, which is the index's last resort (`disk`).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use platform::disk::BlockFile;
+
+use crate::disk::Disk;
+use crate::error::BlockError;
+
+/// The index is not written with less free space than this: an error inside redb would take the
+/// disk out of service.
+pub(crate) const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// What space is claimed for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SpaceUse {
+    /// New blocks, and copies of replicas.
+    Data,
+    /// The repair of a block or the rewrite of a replica, which soon frees as much as it takes.
+    Replacement,
+    /// A shard that is built from replicas. A conversion frees space on some disks only, so the
+    /// others must hold several shards until it is their turn. With two parity shards, these add up
+    /// to at most one container.
+    Conversion,
+}
+
+/// The reserve of a disk, and the space that is claimed.
+pub(crate) struct SpaceAccounting {
+    reserve: u64,
+    claimed: Arc<AtomicU64>,
+}
+
+/// Space that others do not get until this is dropped.
+pub(crate) struct SpaceClaim {
+    claimed: Arc<AtomicU64>,
+    bytes: u64,
+}
+
+impl SpaceAccounting {
+    pub(crate) fn new(reserve: u64) -> Self {
+        Self { reserve, claimed: Arc::default() }
+    }
+
+    /// Returns the number of bytes that a use must leave free.
+    fn floor(&self, space_use: SpaceUse) -> u64 {
+        match space_use {
+            SpaceUse::Data => self.reserve,
+            SpaceUse::Replacement => (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN),
+            SpaceUse::Conversion => (self.reserve / 8).max(2 * INDEX_FREE_BYTES_MIN),
+        }
+    }
+}
+
+impl Disk {
+    /// Returns the number of bytes that could be claimed.
+    pub(crate) fn available_for(&self, space_use: SpaceUse) -> Result<u64, BlockError> {
+        let kept = self.space_accounting.floor(space_use)
+            + self.space_accounting.claimed.load(Ordering::SeqCst);
+        Ok(self.space()?.available.saturating_sub(kept))
+    }
+
+    /// Claims space, or fails with `DiskFull`.
+    pub(crate) fn claim(&self, space_use: SpaceUse, bytes: u64) -> Result<SpaceClaim, BlockError> {
+        // A claim that cannot fit must not be in the way of others, even for a moment.
+        if bytes > self.available_for(space_use)? {
+            return Err(BlockError::DiskFull);
+        }
+
+        // In this order, bytes that another claim allocates meanwhile are counted at least once.
+        let claimed = self.space_accounting.claimed.clone();
+        let of_others = claimed.fetch_add(bytes, Ordering::SeqCst);
+        let claim = SpaceClaim { claimed, bytes };
+        let fits =
+            self.space()?.available >= self.space_accounting.floor(space_use) + of_others + bytes;
+        fits.then_some(claim).ok_or(BlockError::DiskFull)
+    }
+
+    /// Allocates a container's file from the offset `from` to the first of `ends` that there is
+    /// space for, and returns that.
+    pub(crate) fn grow_file(
+        &self,
+        file: &dyn BlockFile,
+        from: u64,
+        ends: [u64; 2],
+    ) -> Result<u64, BlockError> {
+        for end in ends {
+            let allocated = self.claim(SpaceUse::Data, end - from).and_then(|_claim| {
+                let allocated = file.allocate(from, end - from);
+                allocated.map_err(|error| self.io_failed("grow a container", error))
+            });
+            if !matches!(allocated, Err(BlockError::DiskFull)) {
+                return allocated.map(|()| end);
+            }
+        }
+        Err(BlockError::DiskFull)
+    }
+}
+
+impl SpaceClaim {
+    /// Records that some of its bytes are written.
+    pub(crate) fn spend(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        self.claimed.fetch_sub(bytes, Ordering::SeqCst);
+    }
+}
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        self.spend(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use platform::simulated::SimulatedDisk;
+    use wire::ids::ClusterId;
+
+    use super::*;
+    use crate::config::DatanodeConfig;
+    use crate::startup::open::open_disk;
+
+    #[test]
+    fn jobs_do_not_count_on_the_same_bytes_and_only_some_get_the_reserve() {
+        let (config, io) = (DatanodeConfig::new(ClusterId::default()), SimulatedDisk::new(1 << 30));
+        let disk = open_disk(&config, Arc::new(io), &Arc::default(), 0).unwrap().disk;
+        let (free, reserve) =
+            (disk.available_for(SpaceUse::Data).unwrap(), disk.space_accounting.reserve);
+        let fits = |space_use, bytes| disk.claim(space_use, bytes).is_ok();
+
+        let copy = disk.claim(SpaceUse::Data, free - 1).unwrap();
+        assert!(fits(SpaceUse::Data, 1) && !fits(SpaceUse::Data, 2));
+        let _rewrite = disk.claim(SpaceUse::Replacement, reserve / 2).unwrap();
+        assert!(!fits(SpaceUse::Replacement, 2) && fits(SpaceUse::Conversion, reserve / 4));
+
+        drop(copy);
+        assert_eq!(disk.available_for(SpaceUse::Data).unwrap(), free - reserve / 2);
+    }
+}

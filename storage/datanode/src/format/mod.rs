@@ -1,0 +1,13 @@
+//! The on-disk format of a datanode, specified in docs/formats/container.md.
+//!
+//! The index can be lost or lag behind after a crash, so container files must describe themselves.
+//! `extent` and `layout` encode the headers and trailers that make this possible, `recovery` finds
+//! the blocks of a file from them, and `extent_check` verifies one extent. `identity` records whose
+//! disk this is. Nothing here depends on a running datanode.
+
+pub mod extent;
+pub(crate) mod extent_check;
+pub(crate) mod file_names;
+pub mod identity;
+pub mod layout;
+pub mod recovery;

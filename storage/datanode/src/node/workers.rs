@@ -1,0 +1,29 @@
+//! Starts the workers of a datanode.
+
+use std::sync::Arc;
+
+use client::service::{Datanodes, ScmService};
+use platform::task;
+
+use crate::node::Datanode;
+use crate::node::heartbeat::{self, Heartbeats};
+use crate::node::housekeeping::{Housekeeping, IndexFlush};
+use crate::rewrite::Rewriter;
+use crate::scanner::scrub::Scrub;
+
+impl Datanode {
+    /// Starts the loops that report to SCM, carry out its commands and do housekeeping. Replicas
+    /// are copied from `datanodes`. Call it once, inside a runtime.
+    pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
+        let (commands, queue) = heartbeat::commands();
+        let (node, workers) = (&self.node, &self.node.config.workers);
+        node.tasks.lock().extend([
+            workers.start(node, Heartbeats::new(node, scm.clone(), commands)),
+            task::spawn_vital(heartbeat::command_loop(node.clone(), scm, datanodes, queue)),
+            workers.start(node, Housekeeping::new()),
+            workers.start(node, IndexFlush::default()),
+            workers.start(node, Scrub::new(node)),
+            workers.start(node, Rewriter::default()),
+        ]);
+    }
+}

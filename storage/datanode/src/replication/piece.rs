@@ -1,0 +1,229 @@
+//! Computes what one shard stores of a block, from replicas or from the shards of any code.
+//!
+//! A data piece is a range of the block. A parity piece is computed from the same rows of all data
+//! pieces, unless a source holds that very piece.
+//!
+//! Invariant: every input has the CRC that the gateway computed. Parity is decoded again after its
+//! own CRCs were computed, so a fault in between cannot leave wrong parity with right CRCs.
+//!
+//! Not here: which pieces are wanted, and where they are written (`shard`, `repair`).
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat, is_permanent};
+use client::stripe::{Descriptor, Stripe, slice_runs};
+use futures_util::future::join_all;
+use wire::block::ReplicaLocation;
+use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
+use wire::datanode::{FetchReplica, FetchScope, READ_AHEAD_BYTES_MAX, ReplicaPiece};
+use wire::erasure::Shard;
+use wire::ids::{BlockId, LocalId};
+use wire::limits::CHUNK_BYTES;
+use wire::status::{Failure, Status};
+
+use crate::block::read::RUN_CHUNKS;
+use crate::block::stored_block::{ChunkList, byte_range};
+use crate::replication::source::{next, open_source};
+
+/// Size of a chunk in bytes.
+const CHUNK: u64 = CHUNK_BYTES as u64;
+
+/// Computes one piece with its descriptor.
+pub(crate) struct PieceBuilder {
+    stripe: Stripe,
+    piece: u8,
+    descriptor: Descriptor,
+    /// Whether the sources are shards of the same code.
+    has_same_code: bool,
+    reader: BlockReader,
+    /// The chunks that were computed last, with the number of the first.
+    computed: Option<(u64, ChunkRun)>,
+}
+
+impl PieceBuilder {
+    /// Asks the sources for a block's descriptor. Only one that has done the deletion transaction
+    /// `deletion_done` may supply it.
+    pub(crate) async fn open(
+        sources: &BlockSources,
+        shard: Shard,
+        local: LocalId,
+        deletion_done: u64,
+    ) -> Result<Self, Failure> {
+        let descriptor = find_descriptor(sources, local, deletion_done).await?;
+        let stripe = Stripe { code: shard.code, local, length: descriptor.length };
+        let piece = stripe.piece_in(shard.index);
+
+        let code = sources.location.coded.map(|coded| coded.code);
+        Ok(Self {
+            stripe,
+            piece,
+            has_same_code: code == Some(shard.code),
+            reader: BlockReader::with_descriptor(sources.clone(), local, descriptor.clone()),
+            computed: None,
+            descriptor,
+        })
+    }
+
+    /// Returns the number of bytes that the shard stores.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.stripe.stored_bytes(self.piece)
+    }
+
+    /// Returns the numbers of the first chunks of all runs.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = u64> + use<> {
+        (0..chunk_count(self.stored_bytes())).step_by(RUN_CHUNKS as usize)
+    }
+
+    /// Returns the run that begins with the chunk `first`. Several are computed at once, so that
+    /// the sources together are asked for one long read.
+    pub(crate) async fn run(&mut self, first: u64) -> Result<ChunkRun, Failure> {
+        let has_run = |(start, all): &(u64, ChunkRun)| {
+            (*start..start + all.crcs.len() as u64).contains(&first)
+        };
+        let (start, all) = match self.computed.take().filter(has_run) {
+            Some(computed) => computed,
+            None => {
+                let runs = READ_AHEAD_BYTES_MAX / CHUNK / RUN_CHUNKS;
+                let runs = (runs / u64::from(self.stripe.code.data())).max(1);
+                (first, self.compute(first..first + runs * RUN_CHUNKS).await?)
+            }
+        };
+
+        let bytes = (first - start) * CHUNK..(first - start + RUN_CHUNKS) * CHUNK;
+        let run = slice_runs(std::slice::from_ref(&all), bytes).pop();
+        self.computed = Some((start, all));
+        run.ok_or_else(|| Failure::new(Status::Internal, "a run lies outside its piece"))
+    }
+
+    /// Returns one chunk.
+    pub(crate) async fn chunk(&mut self, number: u64) -> Result<ChunkRun, Failure> {
+        self.compute(number..number + 1).await
+    }
+
+    /// Computes all of the piece, and returns the chunk list with which `stored` holds it.
+    pub(crate) async fn chunk_list(&mut self, stored: BlockId) -> Result<ChunkList, Failure> {
+        let mut crcs = Vec::new();
+        for first in self.runs() {
+            crcs.extend(self.run(first).await?.crcs);
+        }
+        let length = self.stored_bytes();
+        Ok(ChunkList { length, digest: BlockDigest::new(stored, length, &crcs), crcs: crcs.into() })
+    }
+
+    /// Returns chunks of what the shard stores.
+    async fn compute(&self, chunks: Range<u64>) -> Result<ChunkRun, Failure> {
+        let (stripe, piece) = (self.stripe, self.piece);
+        let stored = byte_range(self.stored_bytes(), &chunks);
+        let rows = byte_range(stripe.piece_bytes(piece), &chunks);
+        let is_parity = piece >= stripe.code.data() && !rows.is_empty();
+
+        let mut inputs = Vec::new();
+        let mut data = None;
+        if is_parity && self.has_same_code {
+            data = self.reader.read_parity(piece, rows.clone()).await;
+        }
+        if data.is_none() && !rows.is_empty() {
+            let pieces = if is_parity { 0..stripe.code.data() } else { piece..piece + 1 };
+            inputs = self.read_rows(pieces, &rows).await?;
+            data = if is_parity { Some(parity(&inputs, piece)) } else { inputs.pop() };
+        }
+
+        // The descriptor follows the piece.
+        let mut data = data.unwrap_or_default();
+        if stored.end > rows.end {
+            let within = |offset: u64| offset.saturating_sub(stripe.piece_bytes(piece)) as usize;
+            let descriptor =
+                self.descriptor.encode().slice(within(stored.start)..within(stored.end));
+            data = [data, descriptor].concat().into();
+        }
+
+        let run = ChunkRun::new(data);
+        if !inputs.is_empty() && !self.decodes(inputs, &run) {
+            return Err(Failure::new(Status::Internal, "parity was computed wrongly"));
+        }
+        Ok(run)
+    }
+
+    /// Reads the same rows of some data pieces.
+    async fn read_rows(&self, pieces: Range<u8>, rows: &Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        let options =
+            ReadOptions { ahead_bytes: 0, decode_bytes: READ_AHEAD_BYTES_MAX, is_patient: true };
+        let reads = pieces.map(|piece| async move {
+            let range = self.stripe.data_range(piece);
+            let at = |row: u64| range.start.saturating_add(row).min(range.end);
+            match at(rows.start)..at(rows.end) {
+                range if range.is_empty() => Ok(Bytes::new()),
+                range => self.reader.read(range, options).await.map(concat),
+            }
+        });
+        join_all(reads).await.into_iter().collect()
+    }
+
+    /// Returns whether the first data piece can be decoded from the parity in `run` and the other
+    /// data pieces.
+    fn decodes(&self, mut inputs: Vec<Bytes>, run: &ChunkRun) -> bool {
+        let first = std::mem::replace(&mut inputs[0], run.data.clone());
+        let known: Vec<u8> = [self.piece].into_iter().chain(1..self.stripe.code.data()).collect();
+        let factors = reed_solomon::decoding_factors(&known, 0);
+        reed_solomon::combine(&factors, &inputs, first.len()) == first
+    }
+}
+
+/// Returns a parity piece's rows for these rows of the data pieces.
+fn parity(inputs: &[Bytes], piece: u8) -> Bytes {
+    let factors = reed_solomon::encoding_factors(inputs.len() as u8, piece);
+    reed_solomon::combine(&factors, inputs, inputs[0].len()).into()
+}
+
+/// Returns a block's descriptor from the first source that has it intact.
+async fn find_descriptor(
+    sources: &BlockSources,
+    local: LocalId,
+    deletion_done: u64,
+) -> Result<Descriptor, Failure> {
+    let mut failed = Failure::new(Status::NotFound, format!("no source has block {local}"));
+    for replica in sources.by_health() {
+        match descriptor_at(sources, replica, local, deletion_done).await {
+            Ok(Some(descriptor)) => return Ok(descriptor),
+            Ok(None) => {}
+            Err(failure) => {
+                sources.note_failure(replica, local, &failure);
+                failed = if is_permanent(&failed) { failure } else { failed };
+            }
+        }
+    }
+    Err(failed)
+}
+
+async fn descriptor_at(
+    sources: &BlockSources,
+    replica: &ReplicaLocation,
+    local: LocalId,
+    deletion_done: u64,
+) -> Result<Option<Descriptor>, Failure> {
+    // The answer has the length and all CRCs of what the source stores, and no data.
+    let request = FetchReplica {
+        container: sources.stored_block(local).container,
+        generation: replica.generation,
+        token: sources.token.clone(),
+        scope: FetchScope::Block { local, chunks: 0..0 },
+    };
+    let (head, mut pieces) = open_source(&sources.datanodes, &replica.datanode, request).await?;
+    if head.deletion_done < deletion_done {
+        return Err(Failure::new(Status::Refused, "a source is behind with its deletions"));
+    }
+    let ReplicaPiece::Block { length, digest, .. } = next(&mut pieces).await? else {
+        return Ok(None);
+    };
+    let mut crcs = Vec::new();
+    while let ReplicaPiece::SkippedChunks(more) = next(&mut pieces).await? {
+        crcs.extend(more);
+    }
+
+    if sources.location.coded.is_some() {
+        return sources.read_descriptor(replica, local, length).await.map(Some);
+    }
+    let descriptor = Descriptor::new(sources.block(local), length, crcs);
+    Ok(Some(descriptor).filter(|descriptor| descriptor.digest == digest))
+}

@@ -1,0 +1,397 @@
+//! Repairs the blocks that a sealed replica lacks or cannot read.
+//!
+//! ```text
+//!   blocks to look at: those known to be damaged or missing, and those that only a source lists
+//!     `- whole after all --> forget the damage
+//!     `- take each chunk from this replica, or else from the first source that has it intact
+//!          `- better than before --> a new extent at the file's end --> sync, read back, commit
+//! ```
+//!
+//! A shard computes the chunks that it lacks from the other shards (`crate::replication::piece`).
+//!
+//! A repair costs about as many writes as the block is long. If a chunk is intact nowhere, the rest
+//! of its block is still stored, and the block stays marked as damaged.
+//!
+//! A repair is *finished* when every source has answered for all that is still lacking. Only then
+//! is its ticket reported, which tells SCM that the same order would not help again.
+//!
+//! Invariants:
+//! * A deleted block does not come back. A block that is not here is taken only from a source that
+//!   has done at least the deletions that this replica had done when the repair began. Later
+//!   deletions record their ids until the repair ends.
+//! * No intact chunk is given up (see `extent`).
+//!
+//! Not here: when a replica is repaired (SCM), finding damage (`read`, `verify`), the sending end
+//! (`fetch`).
+
+mod extent;
+mod sources;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::block_reader::is_permanent;
+use client::service::Datanodes;
+use platform::task;
+use wire::erasure::Shard;
+use wire::ids::LocalId;
+use wire::scm::RepairOrder;
+use wire::status::Failure;
+
+use self::extent::{NewExtent, RepairedBlock};
+use self::sources::Sources;
+use crate::block::stored_block::{ChunkList, StoredBlock};
+use crate::context::repair_queue::RepairQueue;
+use crate::disk::container::Container;
+use crate::error::BlockError;
+use crate::index::IndexBatch;
+
+/// Nanoseconds for which orders are ignored after a source could not be used.
+const SOURCE_RETRY_NS: u64 = 10 * 1_000_000_000;
+/// Nanoseconds for which orders are ignored after a repair failed here, mostly for lack of space.
+const FAILURE_RETRY_NS: u64 = 120 * 1_000_000_000;
+/// Number of rewritten blocks after which they are committed together.
+const BATCH_BLOCKS: usize = 256;
+/// Number of rewritten bytes after which they are committed. Until then they take space twice.
+const BATCH_BYTES: u64 = 16 << 20;
+
+/// Carries out an order that [`RepairQueue::admit`] accepted.
+pub(crate) async fn run(
+    queue: Arc<RepairQueue>,
+    container: Arc<Container>,
+    datanodes: Arc<Datanodes>,
+    order: RepairOrder,
+) {
+    let (id, disk) = (container.id(), container.disk.clone());
+    let slot = queue.slots.acquire().await;
+    let outcome = async { Repair::begin(container, datanodes, order).await?.run().await }.await;
+    drop(slot);
+
+    let retry_ns = match outcome {
+        Ok(()) => 0,
+        Err(
+            error @ (BlockError::Stream(_) | BlockError::NoContainer(_) | BlockError::Stopping),
+        ) => {
+            tracing::info!(container = %id, %error, "a repair was postponed");
+            SOURCE_RETRY_NS
+        }
+        Err(error) => {
+            tracing::warn!(container = %id, %error, "a repair failed");
+            FAILURE_RETRY_NS
+        }
+    };
+    queue.end(id, retry_ns);
+    disk.changed(id);
+}
+
+/// Runs work that blocks.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
+) -> Result<T, BlockError> {
+    task::spawn_blocking(work).await.map_err(|_| BlockError::Stopping)?
+}
+
+/// The repair of one replica.
+struct Repair {
+    container: Arc<Container>,
+    sources: Sources,
+    ticket: u64,
+    bytes_per_second: u64,
+    /// Blocks that are rewritten but not committed.
+    batch: Vec<RepairedBlock>,
+    /// Why a later attempt may achieve more.
+    obstacle: Option<BlockError>,
+}
+
+impl Repair {
+    async fn begin(
+        container: Arc<Container>,
+        datanodes: Arc<Datanodes>,
+        order: RepairOrder,
+    ) -> Result<Self, BlockError> {
+        blocking(move || {
+            // Under this lock, every deletion is either in the number or still has to record its
+            // ids.
+            let deletion_done = {
+                let _writer = container.disk.index_writer.lock();
+                let mut state = container.state.lock();
+                if state.is_dropped {
+                    return Err(BlockError::NoContainer(container.id()));
+                }
+                if !state.is_sealed {
+                    return Err(BlockError::Refused(container.id(), "it is not sealed"));
+                }
+                state.repair.is_running = true;
+                let deletion_done = state.deletion_done;
+                drop(state);
+
+                // The ids that the last repair recorded as deleted are not needed. If they stay,
+                // they do no harm.
+                let clear =
+                    IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
+                let _ = container.disk.flush_index_with(clear, false, &[]);
+                deletion_done
+            };
+
+            Ok(Self {
+                ticket: order.ticket,
+                bytes_per_second: order.bytes_per_second,
+                sources: Sources::new(datanodes, container.id(), order, deletion_done),
+                container,
+                batch: Vec::new(),
+                obstacle: None,
+            })
+        })
+        .await
+    }
+
+    async fn run(mut self) -> Result<(), BlockError> {
+        let container = self.container.clone();
+        let (known, unlisted) = {
+            let state = container.state.lock();
+            (&state.damaged_blocks | &state.missing_blocks, state.unlisted_damage)
+        };
+
+        // Known damage comes first, which makes space in its list for what is found later.
+        let reader = container.clone();
+        blocking(move || reader.file()?.drop_cached(u64::MAX).map_err(BlockError::from_io)).await?;
+        self.repair_all(known.iter().copied()).await?;
+
+        // Then come the blocks that only sources have, and all of ours if damage is not listed.
+        let mut others = self.sources.block_ids(&mut self.obstacle).await;
+        if !others.is_empty() || unlisted > 0 {
+            let reader = container.clone();
+            others = blocking(move || {
+                let listed = reader.disk.index.visit_blocks(reader.id(), |local, _| {
+                    let _ = if unlisted > 0 { others.insert(local) } else { others.remove(&local) };
+                });
+                listed.map(|_| others).map_err(|error| BlockError::Index(error.to_string()))
+            })
+            .await?;
+        }
+        self.repair_all(others.difference(&known).copied()).await?;
+
+        let mut state = container.state.lock();
+        state.repair.lacks_space = matches!(self.obstacle, Some(BlockError::DiskFull));
+        if let Some(obstacle) = self.obstacle.take() {
+            drop(state);
+            return Err(obstacle);
+        }
+        if state.unlisted_damage == unlisted {
+            state.unlisted_damage = 0;
+        }
+        state.repair.finished_ticket = self.ticket;
+        drop(state);
+        container.disk.mark_dirty(&container);
+        Ok(())
+    }
+
+    async fn repair_all(
+        &mut self,
+        blocks: impl Iterator<Item = LocalId>,
+    ) -> Result<(), BlockError> {
+        for local in blocks {
+            self.repair_block(local).await?;
+            let bytes: u64 = self.batch.iter().map(RepairedBlock::length).sum();
+            if self.batch.len() >= BATCH_BLOCKS || bytes >= BATCH_BYTES {
+                self.commit().await?;
+            }
+        }
+        self.commit().await
+    }
+
+    /// Commits the batch, and waits as long as the bandwidth limit demands for it.
+    async fn commit(&mut self) -> Result<(), BlockError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let (container, batch) = (self.container.clone(), std::mem::take(&mut self.batch));
+        let bytes: u64 = batch.iter().map(RepairedBlock::length).sum();
+        blocking(move || extent::commit(&container, batch)).await?;
+
+        if let Some(wait_ms) = (bytes * 1000).checked_div(self.bytes_per_second) {
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+        Ok(())
+    }
+
+    /// Adds a new extent of the block to the batch, if that is better than what clients can read.
+    async fn repair_block(&mut self, local: LocalId) -> Result<(), BlockError> {
+        let container = self.container.clone();
+        let (length, block) = blocking(move || {
+            let stored = StoredBlock::find(&container, local)?;
+            let length = stored.extent().map_or(0, |extent| extent.length);
+            Ok((length, DamagedBlock::examine(&container, local, stored)?))
+        })
+        .await?;
+
+        // A damaged block is also written.
+        let bytes = if block.is_some() { 2 * length } else { length };
+        self.container.disk.throttle.wait_for_turn(bytes).await;
+        let Some(block) = block else { return Ok(()) };
+
+        let mut obstacle = None;
+        let repaired = match self.rewrite(local, &block, &mut obstacle).await {
+            // Smaller blocks may still fit.
+            Err(BlockError::DiskFull) => {
+                self.obstacle = Some(BlockError::DiskFull);
+                None
+            }
+            repaired => repaired?,
+        };
+        if !repaired.as_ref().is_some_and(RepairedBlock::is_whole) {
+            self.obstacle = self.obstacle.take().or(obstacle);
+            match block.stored.indexed {
+                Some(_) => self.container.record_damaged_block(local, "it is incomplete"),
+                None if self.container.state.lock().deleted.contains(&local) => {}
+                None => self.container.record_missing_block(local),
+            }
+        }
+        self.batch.extend(repaired);
+        Ok(())
+    }
+
+    /// Writes a block from all of its intact chunks. Returns None if that would gain nothing. If a
+    /// source cannot be used, `obstacle` says why.
+    async fn rewrite(
+        &mut self,
+        local: LocalId,
+        block: &DamagedBlock,
+        obstacle: &mut Option<BlockError>,
+    ) -> Result<Option<RepairedBlock>, BlockError> {
+        if let Some(shard) = self.container.header.shard {
+            return self.rewrite_piece(shard, local, block, obstacle).await;
+        }
+        let Some(list) = self.chunk_list(local, block, obstacle).await? else { return Ok(None) };
+        let (stored, own_list) = (block.stored.clone(), list.clone());
+        let lacking = blocking(move || stored.lost_chunks(&own_list)).await?;
+
+        // Write the chunks that only sources have.
+        let mut extent = NewExtent::new(self.container.clone(), local, list, lacking);
+        for source in 0..self.sources.count() {
+            let Some(wanted) = extent.lacking_range() else { break };
+            let fetched = self.sources.fetch(source, local, &block.stored, wanted, obstacle).await;
+            let Some(mut fetched) = fetched else { continue };
+            while let Some((first, data)) = self.sources.next_run(&mut fetched, obstacle).await {
+                extent =
+                    blocking(move || extent.write_fetched(first, &data).map(|()| extent)).await?;
+            }
+        }
+
+        // Add our own chunks.
+        if !extent.is_better_than(block.unreadable_count) {
+            return Ok(None);
+        }
+        let stored = block.stored.clone();
+        blocking(move || extent.finish(&stored)).await.map(Some)
+    }
+
+    /// Like [`Self::rewrite`], for a shard.
+    async fn rewrite_piece(
+        &mut self,
+        shard: Shard,
+        local: LocalId,
+        block: &DamagedBlock,
+        obstacle: &mut Option<BlockError>,
+    ) -> Result<Option<RepairedBlock>, BlockError> {
+        let mut note = |failure: Failure| {
+            if !is_permanent(&failure) {
+                obstacle.get_or_insert(BlockError::Stream(failure));
+            }
+        };
+        let piece = self.sources.piece(shard, local, &block.stored).await;
+        let Ok(mut piece) = piece.map_err(&mut note) else { return Ok(None) };
+
+        // Without its chunk list, the piece is computed once more to learn that.
+        let list = match &block.list {
+            Some(list) => Ok(list.clone()),
+            None => piece.chunk_list(self.container.block(local)).await,
+        };
+        let Ok(list) = list.map_err(&mut note) else { return Ok(None) };
+        let (stored, own_list) = (block.stored.clone(), list.clone());
+        let lacking = blocking(move || stored.lost_chunks(&own_list)).await?;
+
+        let mut extent = NewExtent::new(self.container.clone(), local, list, lacking.clone());
+        for chunk in lacking {
+            if let Ok(run) = piece.chunk(chunk).await.map_err(&mut note) {
+                let write = move || extent.write_fetched(chunk, &run.data).map(|()| extent);
+                extent = blocking(write).await?;
+            }
+        }
+
+        if !extent.is_better_than(block.unreadable_count) {
+            return Ok(None);
+        }
+        let stored = block.stored.clone();
+        blocking(move || extent.finish(&stored)).await.map(Some)
+    }
+
+    /// Returns the block's chunk list: our own, a source's, or one computed from our data.
+    async fn chunk_list(
+        &mut self,
+        local: LocalId,
+        block: &DamagedBlock,
+        obstacle: &mut Option<BlockError>,
+    ) -> Result<Option<ChunkList>, BlockError> {
+        if block.list.is_some() {
+            return Ok(block.list.clone());
+        }
+        for source in 0..self.sources.count() {
+            if let Some(list) = self.sources.list(source, local, &block.stored, obstacle).await {
+                return Ok(Some(list));
+            }
+        }
+        let stored = block.stored.clone();
+        blocking(move || stored.computed_list()).await
+    }
+}
+
+impl Drop for Repair {
+    fn drop(&mut self) {
+        let mut state = self.container.state.lock();
+        state.repair.is_running = false;
+        state.deleted = Default::default();
+    }
+}
+
+/// A block that this replica lacks or does not have whole.
+struct DamagedBlock {
+    stored: Arc<StoredBlock>,
+    /// Our chunk list, if it is intact.
+    list: Option<ChunkList>,
+    /// See [`StoredBlock::unreadable_count`].
+    unreadable_count: Option<u64>,
+}
+
+impl DamagedBlock {
+    /// Reads a block. If it is whole, forgets its damage and returns None. Blocking.
+    fn examine(
+        container: &Arc<Container>,
+        local: LocalId,
+        stored: StoredBlock,
+    ) -> Result<Option<Self>, BlockError> {
+        let unreadable_count = stored.unreadable_count()?;
+        if let (Some(indexed), Some(0)) = (&stored.indexed, unreadable_count)
+            && indexed.has_header()?
+            && indexed.has_trailer()?
+        {
+            let mut state = container.state.lock();
+            let was_known =
+                state.damaged_blocks.remove(&local) | state.missing_blocks.remove(&local);
+            state.repair.changed_blocks += u64::from(was_known);
+            drop(state);
+            container.disk.mark_dirty(container);
+            return Ok(None);
+        }
+
+        // The block may have been deleted just as its damage was found.
+        if matches!(container.pin(local), Err(BlockError::NoBlock(_))) {
+            container.state.lock().damaged_blocks.remove(&local);
+        }
+        Ok(Some(Self { list: stored.list()?, stored: Arc::new(stored), unreadable_count }))
+    }
+}
+
+/// The ids of blocks, ascending.
+type BlockIds = BTreeSet<LocalId>;

@@ -1,0 +1,159 @@
+//! Builds a shard of a coded container. Its file is written, verified and named like a copy's.
+//!
+//! The sources are of one of two kinds:
+//!
+//! * *Conversion*: the replicas or shards of another container, which SCM deletes afterwards. Every
+//!   block of which any source has anything must be read whole, or the shard fails.
+//! * *Reconstruction*: the other shards of the same container. A block that cannot be decoded is
+//!   recorded as missing, because it may be deleted or may never have been committed.
+//!
+//! Invariant: the blocks are those of the sources and not those of OM, because a block may be
+//! committed after its container was coded.
+//!
+//! Not here: computing a piece (`piece`), the file (`copy_file`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::block_reader::{BlockSources, is_permanent};
+use client::service::Datanodes;
+use client::stripe::descriptor_bytes;
+use wire::block::{ContainerLocation, ReplicaLocation};
+use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
+use wire::erasure::Shard;
+use wire::ids::LocalId;
+use wire::status::{Failure, Status};
+
+use crate::context::DatanodeContext;
+use crate::context::copy_registry::CopyOrder;
+use crate::error::BlockError;
+use crate::replication::copy_file::CopyFile;
+use crate::replication::piece::PieceBuilder;
+use crate::replication::source::{SourceSummary, next, open_source};
+
+/// How often a source is asked for its blocks. It sends few lists at once, and all targets of a
+/// conversion ask at the same time.
+const LIST_ATTEMPTS: u32 = 8;
+/// The pause between these attempts.
+const LIST_PAUSE: Duration = Duration::from_millis(250);
+
+/// Builds the shard and takes it into service. Returns the number of its bytes.
+pub(crate) async fn build(
+    node: &Arc<DatanodeContext>,
+    datanodes: Arc<Datanodes>,
+    order: &CopyOrder,
+    shard: Shard,
+    location: &ContainerLocation,
+) -> Result<u64, BlockError> {
+    let id = order.container;
+    node.copies.check(id)?;
+    let mut sources = BlockSources {
+        datanodes,
+        location: Arc::new(location.clone()),
+        token: order.token.clone(),
+    };
+    let is_conversion = location.coded.is_none_or(|coded| coded.container != id);
+
+    // Find the blocks, and about how much space their pieces take. Every shard lists every block,
+    // so one that fails must not hold up a reconstruction.
+    let lists = if is_conversion { usize::MAX } else { shard.code.data().into() };
+    let (blocks, mut head) = list_blocks(&sources, FetchScope::BlockIds, lists).await?;
+    if is_conversion {
+        let scope = FetchScope::BlockAndSuspectIds;
+        let (all, _) = list_blocks(&sources, scope, lists).await?;
+        if all != blocks {
+            return Err(BlockError::Refused(id, "a source has the remains of an unfinished block"));
+        }
+        let data_bytes = head.used_bytes * head.replication.needed() as u64;
+        head.used_bytes = data_bytes / u64::from(shard.code.data()) + descriptor_bytes(data_bytes);
+        head.deletion_done = 0;
+    }
+
+    let mut copy = CopyFile::begin(node, order, head).await?;
+    for local in blocks {
+        node.copies.check(id)?;
+        sources.token = node.copies.token(id).unwrap_or(sources.token);
+        let outcome;
+        (copy, outcome) = match PieceBuilder::open(&sources, shard, local, 0).await {
+            Ok(piece) => add_piece(copy, local, piece).await?,
+            Err(failure) => (copy, Err(failure)),
+        };
+        match outcome {
+            Ok(()) => {}
+            Err(failure) if !is_conversion && is_permanent(&failure) => copy.skip_block(local),
+            Err(failure) => return Err(BlockError::Stream(failure)),
+        }
+    }
+    copy.complete().await
+}
+
+/// Writes a piece. The inner error says why the sources could not supply it.
+async fn add_piece(
+    mut copy: Box<CopyFile>,
+    local: LocalId,
+    mut piece: PieceBuilder,
+) -> Result<(Box<CopyFile>, Result<(), Failure>), BlockError> {
+    copy.begin_extent(local, piece.stored_bytes(), None);
+    for first in piece.runs() {
+        match piece.run(first).await {
+            Ok(run) => copy.add_run(&run)?,
+            Err(failure) => return Ok((copy, Err(failure))),
+        }
+        copy = copy.write_if_full().await?;
+    }
+    Ok((copy, Ok(())))
+}
+
+/// Returns the ids that any source lists. The summary has their number, the most bytes of a source,
+/// and the lowest deletion number, so that the shard is sent every deletion that it may lack.
+/// Sources may fail if `lists_min` others answer.
+async fn list_blocks(
+    sources: &BlockSources,
+    scope: FetchScope,
+    lists_min: usize,
+) -> Result<(BTreeSet<LocalId>, SourceSummary), BlockError> {
+    let (mut blocks, mut heads) = (BTreeSet::new(), Vec::new());
+    let mut spare = sources.location.replicas.len().saturating_sub(lists_min);
+    for replica in &sources.location.replicas {
+        let mut attempts = 1;
+        heads.extend(loop {
+            match list_one(sources, replica, scope.clone(), &mut blocks).await {
+                Err(error) if error.status() == Status::Retry && attempts < LIST_ATTEMPTS => {
+                    attempts += 1;
+                    tokio::time::sleep(LIST_PAUSE).await;
+                }
+                Err(_) if spare > 0 => {
+                    spare -= 1;
+                    break None;
+                }
+                listed => break Some(listed?),
+            }
+        });
+    }
+
+    let merge = |all: SourceSummary, one: SourceSummary| SourceSummary {
+        deletion_done: all.deletion_done.min(one.deletion_done),
+        used_bytes: all.used_bytes.max(one.used_bytes),
+        ..all
+    };
+    let head = heads.into_iter().reduce(merge).ok_or(BlockError::Invalid("there is no source"))?;
+    let block_count = blocks.len() as u64;
+    Ok((blocks, SourceSummary { block_count, ..head }))
+}
+
+async fn list_one(
+    sources: &BlockSources,
+    replica: &ReplicaLocation,
+    scope: FetchScope,
+    blocks: &mut BTreeSet<LocalId>,
+) -> Result<SourceSummary, BlockError> {
+    let container = sources.stored_block(LocalId(0)).container;
+    let token = sources.token.clone();
+    let request = FetchReplica { container, generation: replica.generation, token, scope };
+    let (head, mut pieces) = open_source(&sources.datanodes, &replica.datanode, request).await?;
+    while let ReplicaPiece::SkippedBlocks(more) = next(&mut pieces).await? {
+        blocks.extend(more);
+    }
+    Ok(head)
+}

@@ -1,0 +1,82 @@
+//! What an unfinished rewrite of a replica has on its disk, and what a start does with that.
+//!
+//! The index decides between the two files. The new one is renamed if the row `Rewrite` names its
+//! container, and removed otherwise.
+//!
+//! Not here: the rewrite itself (`rewrite`).
+
+use std::collections::BTreeSet;
+
+use platform::disk::{DiskIo, OpenMode};
+use wire::ids::ContainerId;
+
+use crate::error::OpenError;
+use crate::format::file_names::file_name;
+use crate::index::{DiskRow, Index, IndexBatch, IndexError};
+
+/// Suffix of the name of a rewritten file that has not replaced the old one yet.
+const REWRITE_SUFFIX: &str = ".rewrite";
+
+/// The container whose rows describe its new file, and the length of that file. The row is set only
+/// while the file is being renamed.
+type RewriteRow = Option<(ContainerId, u64)>;
+
+/// Returns the name of a container's new file.
+pub(crate) fn rewrite_name(container: ContainerId) -> String {
+    format!("{:016x}{REWRITE_SUFFIX}", container.0)
+}
+
+/// Completes or undoes a rewrite that a crash interrupted, and updates the disk's `names`.
+pub(crate) fn recover(
+    io: &dyn DiskIo,
+    index: &Index,
+    names: &mut BTreeSet<String>,
+    index_failed: impl Fn(IndexError) -> OpenError,
+) -> Result<(), OpenError> {
+    let failed = |source| OpenError::Io { disk: io.name(), source };
+    let container_of = |name: &String| {
+        let id = ContainerId(u64::from_str_radix(name.strip_suffix(REWRITE_SUFFIX)?, 16).ok()?);
+        (rewrite_name(id) == *name).then_some(id)
+    };
+
+    let row = match index.disk_row::<RewriteRow>(DiskRow::Rewrite) {
+        Ok(row) => Some(row.flatten()),
+        Err(IndexError::Corrupt(_)) => None,
+        Err(error) => return Err(index_failed(error)),
+    };
+    let committed = row.flatten();
+    let commit = |batch| index.commit(&batch, true).map_err(&index_failed);
+
+    // Rows that may describe the other file are removed, so that the start scans the one it has.
+    for id in names.iter().filter_map(container_of).collect::<Vec<_>>() {
+        let is_committed = committed.is_some_and(|(container, _)| container == id);
+        let is_old_gone = names.insert(file_name(id));
+        if row.is_none() || (is_old_gone && !is_committed) {
+            commit(IndexBatch { purge: vec![id], ..IndexBatch::default() })?;
+        }
+
+        let name = rewrite_name(id);
+        if is_committed || is_old_gone {
+            io.rename(&name, &file_name(id)).map_err(failed)?;
+        } else {
+            io.remove(&name).map_err(failed)?;
+        }
+        io.sync_names().map_err(failed)?;
+        names.remove(&name);
+    }
+
+    // Not every file system renames in one step, so a power cut may have left only the old file.
+    let Some((id, length)) = committed else { return Ok(()) };
+    let mut batch = no_rewrite();
+    if names.contains(&file_name(id)) {
+        let file = io.open(&file_name(id), OpenMode::Existing).map_err(failed)?;
+        batch.purge.extend((file.length().map_err(failed)? != length).then_some(id));
+    }
+    commit(batch)
+}
+
+/// Returns the batch that clears the row `Rewrite`.
+pub(crate) fn no_rewrite() -> IndexBatch {
+    let put_disk_rows = vec![DiskRow::Rewrite.with(&RewriteRow::None)];
+    IndexBatch { put_disk_rows, ..IndexBatch::default() }
+}

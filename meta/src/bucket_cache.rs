@@ -14,7 +14,9 @@ use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::BucketRef;
 
-use crate::state::{Bucket, ClusterSettings, RowsExt, StateError, access, bucket};
+use crate::state::buckets::bucket;
+use crate::state::credentials::access;
+use crate::state::{Bucket, ClusterSettings, RowsExt, StateError};
 
 /// Maximum number of cached buckets. It matters only while no entry is applied for a long time.
 const BUCKETS_MAX: usize = 1024;

@@ -28,11 +28,18 @@ use wire::om::{
 use wire::status::{Failure, Status};
 use wire::{failpoint, message_pack};
 
+use crate::account_locks::AccountGuard;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{Apply, CreateReserved, Creation, EndReservations, GiveUpName};
-use crate::state::{Output, bucket, directory, groups};
-use crate::turns::Turn;
+use crate::state::Output;
+use crate::state::apply::Apply;
+use crate::state::buckets::bucket;
+use crate::state::buckets::cross_group::{self, GroupRecords};
+use crate::state::command::Command;
+use crate::state::groups::directory::{
+    self, CreateReserved, Creation, EndReservations, GiveUpName,
+};
+use crate::state::groups::membership;
 
 /// A group that has not reported for this long gets no new buckets, if another one can have them.
 const REPORT_TTL: Duration = Duration::from_secs(3);
@@ -53,7 +60,7 @@ pub(crate) struct NewBucket {
 impl Om {
     /// Fails while the directory may lack names, because group 0 was recovered.
     pub(crate) fn check_directory_is_whole(&self, memory: &LeaderMemory) -> Result<(), CallError> {
-        let groups = self.read_applied(|view| Ok(groups::list(view)?))?;
+        let groups = self.read_applied(|view| Ok(cross_group::list(view)?))?;
         let Some((id, _)) = groups.iter().find(|(_, group)| group.is_unlisted) else {
             return Ok(());
         };
@@ -64,7 +71,7 @@ impl Om {
     }
 
     /// Runs a command that creates a bucket or a link, or names the group that must.
-    pub(crate) async fn create_bucket<C: Apply + OmCall + Clone>(
+    pub(crate) async fn create_bucket<C: Apply + Into<Command> + OmCall + Clone>(
         &self,
         memory: &LeaderMemory,
         new: NewBucket,
@@ -110,9 +117,9 @@ impl Om {
         memory: &'a LeaderMemory,
         account: &str,
         request: OmRequest,
-    ) -> Result<(Turn, MutexGuard<'a, ()>), CallError> {
+    ) -> Result<(AccountGuard, MutexGuard<'a, ()>), CallError> {
         // Operators' calls have no session. A tenant must not be able to fill their queue.
-        let turn = memory.directory_turns.wait(request.write_id().map_or("", |_| account)).await?;
+        let turn = memory.directory_queue.wait(request.write_id().map_or("", |_| account)).await?;
         let lock = memory.directory.lock().await;
         self.admit(memory, &request).await?;
         Ok((turn, lock))
@@ -120,7 +127,7 @@ impl Om {
 
     /// Returns `InGroup` unless group 0 itself should answer the creation of a bucket.
     async fn place(&self, memory: &LeaderMemory, new: &NewBucket) -> Result<(), CallError> {
-        let groups = self.read_applied(|view| Ok(groups::list(view)?))?;
+        let groups = self.read_applied(|view| Ok(cross_group::list(view)?))?;
         if groups.len() == 1 {
             return Ok(());
         }
@@ -294,11 +301,11 @@ fn takes_buckets(memory: &LeaderMemory, id: OmGroupId) -> bool {
 /// name, or else the open ones in turn.
 fn choose_group(
     memory: &LeaderMemory,
-    groups: &groups::GroupRecords,
+    groups: &GroupRecords,
     volume: &VolumeName,
     former: Option<OmGroupId>,
 ) -> OmGroupId {
-    let open = groups.iter().filter(|(_, group)| groups::is_open(group));
+    let open = groups.iter().filter(|(_, group)| membership::is_open(group));
     let ranked = open.map(|(id, group)| {
         (
             (

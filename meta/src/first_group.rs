@@ -23,11 +23,14 @@ use wire::status::{Failure, Status};
 
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{
-    CopySharedRow, EndLeases, EndSession, FinishCopy, NoteUsedElsewhere, Refuse,
-};
-use crate::state::schema::{META, META_DEFAULTS, SESSION, SessionRow};
-use crate::state::{RowsExt, groups, lease, session, shared};
+use crate::state::RowsExt;
+use crate::state::blocks::lease::{self, EndLeases};
+use crate::state::buckets::cross_group;
+use crate::state::cluster::schema::{META, META_DEFAULTS, SESSION, SessionRow};
+use crate::state::cluster::session::{self, EndSession};
+use crate::state::groups::directory::Refuse;
+use crate::state::groups::membership::NoteUsedElsewhere;
+use crate::state::groups::replicated_settings::{self, CopySharedRow, FinishCopy};
 
 /// Maximum number of rows that are changed at once, by one command or by one command each.
 const ROWS_AT_ONCE: usize = 128;
@@ -174,7 +177,8 @@ impl Om {
 
     /// Returns when this group has the settings and the era of this state of group 0.
     async fn catch_up(&self, memory: &LeaderMemory, state: StoreState) -> Result<(), CallError> {
-        let is_current = || self.read_applied(|view| Ok(shared::has_copied(view, state)?));
+        let is_current =
+            || self.read_applied(|view| Ok(replicated_settings::has_copied(view, state)?));
         if is_current()? {
             return Ok(());
         }
@@ -194,7 +198,7 @@ impl Om {
         if !self.read(|view| Ok(view.contains(META, META_DEFAULTS)?)).await? {
             return Err(Failure::new(Status::Retry, "the new group waits for SCM").into());
         }
-        for kind in shared::SETTINGS {
+        for kind in replicated_settings::SETTINGS {
             for rows in self.differences(kind).await?.chunks(ROWS_AT_ONCE) {
                 let copy = |(row_key, value, _)| {
                     self.propose(CopySharedRow { state, kind, row_key, value })
@@ -203,7 +207,7 @@ impl Om {
             }
         }
 
-        let copied = self.read(|view| Ok(shared::copied(view)?)).await?;
+        let copied = self.read(|view| Ok(replicated_settings::copied(view)?)).await?;
         let is_new_era = copied.is_some_and(|old| old.era_floor < state.era_floor);
         if is_new_era {
             self.end_leases_and_sessions().await?;
@@ -238,8 +242,9 @@ impl Om {
         kind: SharedRowKind,
     ) -> Result<Vec<RowDifference>, CallError> {
         let theirs = read_all(|from| self.call_first_group(ReadSharedRows { kind, from })).await?;
-        let read =
-            |from: ByteBuf| self.read_many(false, move |view| Ok(shared::page(view, kind, &from)?));
+        let read = |from: ByteBuf| {
+            self.read_many(false, move |view| Ok(replicated_settings::page(view, kind, &from)?))
+        };
         let ours = read_all(read).await?;
 
         let (damaged, theirs, ours) =
@@ -256,7 +261,7 @@ impl Om {
     pub(crate) async fn report(&self, memory: &LeaderMemory) -> Result<bool, CallError> {
         let group = self.config().group;
         let read = move |view: &ReadView| {
-            Ok((groups::directory_hash(view, group)?, shared::used_here(view)?))
+            Ok((cross_group::directory_hash(view, group)?, replicated_settings::used_here(view)?))
         };
         let (directory_hash, used) = self.read_many(false, read).await?;
 
@@ -292,7 +297,8 @@ impl Om {
         group: OmGroupId,
         used: UsedBytes,
     ) -> Result<(), CallError> {
-        let read = move |view: &ReadView| Ok(shared::changed_usage(view, group, used)?);
+        let read =
+            move |view: &ReadView| Ok(replicated_settings::changed_usage(view, group, used)?);
         for used in self.read_many(false, read).await?.chunks(ROWS_AT_ONCE) {
             self.propose(NoteUsedElsewhere { group, used: used.to_vec() }).await?;
         }

@@ -8,123 +8,120 @@ use wire::ids::{SessionId, VersionOrder};
 use wire::version_id::VersionIdKey;
 
 use crate::state::Reply;
+use crate::state::blocks::schema::{
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, DELETED, DeletedRow, LAYOUT, LEASE, LOAN,
+    LOAN_SESSION, LayoutItem, LeaseRow, LoanRow, RETIRED, RetiredRow, STAGED, StagedRow,
+};
+use crate::state::buckets::cross_group::{GroupRecords, UsedElsewhereRow};
+use crate::state::buckets::schema::{
+    BUCKET, BUCKET_CONFIG, BUCKET_ID, BucketRow, DocumentRow, FootprintRow, METADATA_USAGE, OWNER,
+    PREIMAGE, SCHEDULE, SNAPSHOT, SNAPSHOT_COUNT, SWEEP, SnapshotRow, SweepRow, USAGE,
+    USED_ELSEWHERE, UsageRow, VOLUME, VOLUME_OWNER, VolumeRow,
+};
+use crate::state::cluster::schema::{
+    ClockRow, DefaultsRow, HISTORY, META, META_ALERTS, META_CLOCK, META_COPIED,
+    META_DEFAULT_CHOSEN, META_DEFAULTS, META_DOUBT, META_FIRST_COUNTED_SNAPSHOT, META_GROUPS,
+    META_HANDOVER, META_JOIN_TOKENS, META_LIFECYCLE, META_RATE_LIMITS, META_RECONCILIATION,
+    META_ROOT_KEY, META_VERSION_ID_KEY, REQUEST, SESSION, SESSION_NONCE, SessionRow, WORK, WorkRow,
+};
 use crate::state::command::Command;
-use crate::state::groups::{GroupRecords, UsedElsewhereRow};
-use crate::state::schema::{self, KeyRow, TABLES, decode};
+use crate::state::credentials::schema::{
+    ACCESS, AccessKeyRow, AccountRow, EncryptionKeyRow, IdRow, RootKeyRow, UserRow,
+};
+use crate::state::encoding::decode;
+use crate::state::iam::rows::EntityRow;
+use crate::state::journal::schema::{
+    CHANGE, FAILURE, JOURNAL, JournalRow, SUBSCRIPTION, SubscriptionRow, TARGET, TargetRow,
+};
+use crate::state::objects::preimage;
+use crate::state::objects::schema::{
+    FORMER_NAMES, KEY, KeyRow, LAST_TAGS, LastTagsRow, LifecycleRow, NULL_VERSION, PART, PartRow,
+    REFCOUNT, SHARED_WRITE, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow, UploadRow, VERSION,
+    VersionRow,
+};
+use crate::state::recovery::schema::ReconciliationRow;
+use crate::state::reply::HandoverRow;
+use crate::state::schema::TABLES;
 
 /// Returns a row as text. None if there is no such table, or if the row does not decode.
 pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
     let table = *TABLES.iter().find(|known| known.name() == table)?;
 
     match table {
-        schema::META if row_key == schema::META_HANDOVER => {
-            text::<schema::HandoverRow>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_DEFAULTS => {
-            text::<schema::DefaultsRow>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_VERSION_ID_KEY => {
-            text::<VersionIdKey>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_LIFECYCLE => {
-            text::<schema::LifecycleRow>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_RECONCILIATION => {
-            text::<schema::ReconciliationRow>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_CLOCK => {
-            text::<schema::ClockRow>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_DOUBT => text::<String>(table, row_key, value),
-        schema::META if row_key == schema::META_DEFAULT_CHOSEN => {
-            text::<bool>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_FIRST_COUNTED_SNAPSHOT => {
-            text::<u64>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_RATE_LIMITS => {
-            text::<wire::om::RateLimits>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_JOIN_TOKENS => {
-            text::<wire::om::JoinTokens>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_ROOT_KEY => {
-            text::<schema::RootKeyRow>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_ALERTS => {
+        META if row_key == META_HANDOVER => text::<HandoverRow>(table, row_key, value),
+        META if row_key == META_DEFAULTS => text::<DefaultsRow>(table, row_key, value),
+        META if row_key == META_VERSION_ID_KEY => text::<VersionIdKey>(table, row_key, value),
+        META if row_key == META_LIFECYCLE => text::<LifecycleRow>(table, row_key, value),
+        META if row_key == META_RECONCILIATION => text::<ReconciliationRow>(table, row_key, value),
+        META if row_key == META_CLOCK => text::<ClockRow>(table, row_key, value),
+        META if row_key == META_DOUBT => text::<String>(table, row_key, value),
+        META if row_key == META_DEFAULT_CHOSEN => text::<bool>(table, row_key, value),
+        META if row_key == META_FIRST_COUNTED_SNAPSHOT => text::<u64>(table, row_key, value),
+        META if row_key == META_RATE_LIMITS => text::<wire::om::RateLimits>(table, row_key, value),
+        META if row_key == META_JOIN_TOKENS => text::<wire::om::JoinTokens>(table, row_key, value),
+        META if row_key == META_ROOT_KEY => text::<RootKeyRow>(table, row_key, value),
+        META if row_key == META_ALERTS => {
             text::<std::collections::BTreeMap<String, String>>(table, row_key, value)
         }
-        schema::META if row_key == schema::META_GROUPS => {
-            text::<GroupRecords>(table, row_key, value)
-        }
-        schema::META if row_key == schema::META_COPIED => {
-            text::<wire::om::StoreState>(table, row_key, value)
-        }
-        schema::USED_ELSEWHERE => text::<UsedElsewhereRow>(table, row_key, value),
-        schema::HISTORY => Some(u64::from_le_bytes(value.try_into().ok()?).to_string()),
-        schema::META => text::<u64>(table, row_key, value),
-        schema::VOLUME => text::<schema::VolumeRow>(table, row_key, value),
-        schema::BUCKET => text::<schema::BucketRow>(table, row_key, value),
-        schema::OWNER if value.is_empty() => Some(String::new()),
-        schema::OWNER => text::<u64>(table, row_key, value),
-        schema::USAGE => text::<schema::UsageRow>(table, row_key, value),
-        schema::FOOTPRINT => text::<schema::FootprintRow>(table, row_key, value),
-        schema::KEY => debug_text(KeyRow::decode(row_key, value)),
-        schema::LAYOUT => text::<Vec<schema::LayoutItem>>(table, row_key, value),
-        schema::UPLOAD => text::<schema::UploadRow>(table, row_key, value),
-        schema::UPLOAD_ORDER | schema::LOAN_SESSION => {
+        META if row_key == META_GROUPS => text::<GroupRecords>(table, row_key, value),
+        META if row_key == META_COPIED => text::<wire::om::StoreState>(table, row_key, value),
+        USED_ELSEWHERE => text::<UsedElsewhereRow>(table, row_key, value),
+        HISTORY => Some(u64::from_le_bytes(value.try_into().ok()?).to_string()),
+        META => text::<u64>(table, row_key, value),
+        VOLUME => text::<VolumeRow>(table, row_key, value),
+        BUCKET => text::<BucketRow>(table, row_key, value),
+        OWNER if value.is_empty() => Some(String::new()),
+        OWNER => text::<u64>(table, row_key, value),
+        USAGE => text::<UsageRow>(table, row_key, value),
+        METADATA_USAGE => text::<FootprintRow>(table, row_key, value),
+        KEY => debug_text(KeyRow::decode(row_key, value)),
+        LAYOUT => text::<Vec<LayoutItem>>(table, row_key, value),
+        UPLOAD => text::<UploadRow>(table, row_key, value),
+        UPLOAD_ORDER | LOAN_SESSION => {
             Some(format!("{:032x}", u128::from_be_bytes(*value.first_chunk()?)))
         }
-        schema::UPLOAD_DONE => text::<schema::UploadDoneRow>(table, row_key, value),
-        schema::PART => text::<schema::PartRow>(table, row_key, value),
-        schema::BLOCK => text::<schema::BlockRow>(table, row_key, value),
-        schema::BLOCK_REF => text::<schema::BlockRefRow>(table, row_key, value),
-        schema::SESSION_NONCE => text::<SessionId>(table, row_key, value),
-        schema::BUCKET_ID => Some(value.escape_ascii().to_string()),
-        schema::VOLUME_OWNER => value.is_empty().then(String::new),
-        schema::VERSION => debug_text(schema::VersionRow::decode(row_key, value)),
-        schema::NULL_VERSION => text::<VersionOrder>(table, row_key, value),
-        schema::SHARED_WRITE | schema::HOLDER => text::<u64>(table, row_key, value),
-        schema::STAGED => text::<schema::StagedRow>(table, row_key, value),
-        schema::SNAPSHOT => text::<schema::SnapshotRow>(table, row_key, value),
-        schema::PAST => debug_text(crate::state::past::decode(row_key, value)),
-        schema::FORMER_NAMES => text::<Vec<serde_bytes::ByteBuf>>(table, row_key, value),
-        schema::LAST_TAGS => text::<schema::LastTagsRow>(table, row_key, value),
-        schema::SCHEDULE => text::<wire::om::SnapshotSchedule>(table, row_key, value),
-        schema::SWEEP => text::<schema::SweepRow>(table, row_key, value),
-        schema::SNAPSHOT_COUNT => text::<u64>(table, row_key, value),
-        schema::BUCKET_CONFIG => text::<schema::DocumentRow>(table, row_key, value),
-        schema::JOURNAL => text::<schema::JournalRow>(table, row_key, value),
-        schema::CHANGE => text::<wire::om::Change>(table, row_key, value),
-        schema::TARGET => text::<schema::TargetRow>(table, row_key, value),
-        schema::SUBSCRIPTION => text::<schema::SubscriptionRow>(table, row_key, value),
-        schema::FAILURE => text::<wire::om::FailedDelivery>(table, row_key, value),
-        schema::RETIRED => text::<schema::RetiredRow>(table, row_key, value),
-        schema::SESSION => text::<schema::SessionRow>(table, row_key, value),
-        schema::REQUEST => text::<Reply>(table, row_key, value),
-        schema::LEASE => text::<schema::LeaseRow>(table, row_key, value),
-        schema::LOAN => text::<schema::LoanRow>(table, row_key, value),
-        schema::DELETED => text::<schema::DeletedRow>(table, row_key, value),
-        schema::WORK => text::<schema::WorkRow>(table, row_key, value),
-        schema::ACCESS if row_key.starts_with(b"user\0") => {
-            text::<schema::UserRow>(table, row_key, value)
-        }
-        schema::ACCESS if row_key.starts_with(b"account\0") => {
-            text::<schema::AccountRow>(table, row_key, value)
-        }
-        schema::ACCESS if row_key.starts_with(b"entity\0") => {
-            text::<schema::EntityRow>(table, row_key, value)
-        }
-        schema::ACCESS if row_key.starts_with(b"id\0") => {
-            text::<schema::IdRow>(table, row_key, value)
-        }
-        schema::ACCESS if row_key.starts_with(b"link\0") => value.is_empty().then(String::new),
-        schema::ACCESS if row_key.starts_with(b"used\0") => text::<u64>(table, row_key, value),
+        UPLOAD_DONE => text::<UploadDoneRow>(table, row_key, value),
+        PART => text::<PartRow>(table, row_key, value),
+        BLOCK => text::<BlockRow>(table, row_key, value),
+        BLOCK_REF => text::<BlockRefRow>(table, row_key, value),
+        SESSION_NONCE => text::<SessionId>(table, row_key, value),
+        BUCKET_ID => Some(value.escape_ascii().to_string()),
+        VOLUME_OWNER => value.is_empty().then(String::new),
+        VERSION => debug_text(VersionRow::decode(row_key, value)),
+        NULL_VERSION => text::<VersionOrder>(table, row_key, value),
+        SHARED_WRITE | REFCOUNT => text::<u64>(table, row_key, value),
+        STAGED => text::<StagedRow>(table, row_key, value),
+        SNAPSHOT => text::<SnapshotRow>(table, row_key, value),
+        PREIMAGE => debug_text(preimage::decode(row_key, value)),
+        FORMER_NAMES => text::<Vec<serde_bytes::ByteBuf>>(table, row_key, value),
+        LAST_TAGS => text::<LastTagsRow>(table, row_key, value),
+        SCHEDULE => text::<wire::om::SnapshotSchedule>(table, row_key, value),
+        SWEEP => text::<SweepRow>(table, row_key, value),
+        SNAPSHOT_COUNT => text::<u64>(table, row_key, value),
+        BUCKET_CONFIG => text::<DocumentRow>(table, row_key, value),
+        JOURNAL => text::<JournalRow>(table, row_key, value),
+        CHANGE => text::<wire::om::Change>(table, row_key, value),
+        TARGET => text::<TargetRow>(table, row_key, value),
+        SUBSCRIPTION => text::<SubscriptionRow>(table, row_key, value),
+        FAILURE => text::<wire::om::FailedDelivery>(table, row_key, value),
+        RETIRED => text::<RetiredRow>(table, row_key, value),
+        SESSION => text::<SessionRow>(table, row_key, value),
+        REQUEST => text::<Reply>(table, row_key, value),
+        LEASE => text::<LeaseRow>(table, row_key, value),
+        LOAN => text::<LoanRow>(table, row_key, value),
+        DELETED => text::<DeletedRow>(table, row_key, value),
+        WORK => text::<WorkRow>(table, row_key, value),
+        ACCESS if row_key.starts_with(b"user\0") => text::<UserRow>(table, row_key, value),
+        ACCESS if row_key.starts_with(b"account\0") => text::<AccountRow>(table, row_key, value),
+        ACCESS if row_key.starts_with(b"entity\0") => text::<EntityRow>(table, row_key, value),
+        ACCESS if row_key.starts_with(b"id\0") => text::<IdRow>(table, row_key, value),
+        ACCESS if row_key.starts_with(b"link\0") => value.is_empty().then(String::new),
+        ACCESS if row_key.starts_with(b"used\0") => text::<u64>(table, row_key, value),
         // The secrets are encrypted, so the rows are safe to print.
-        schema::ACCESS if row_key.starts_with(b"encryption\0") => {
-            text::<schema::EncryptionKeyRow>(table, row_key, value)
+        ACCESS if row_key.starts_with(b"encryption\0") => {
+            text::<EncryptionKeyRow>(table, row_key, value)
         }
-        schema::ACCESS => text::<schema::AccessKeyRow>(table, row_key, value),
+        ACCESS => text::<AccessKeyRow>(table, row_key, value),
         _ => None,
     }
 }

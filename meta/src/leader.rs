@@ -1,4 +1,4 @@
-//! Starts and stops the leader's work with each term of leadership.
+//! Opens OM, and starts and stops the leader's work with each term of leadership.
 //!
 //! A term begins with an empty `LeaderMemory` and new workers. When it ends, the workers are
 //! aborted. They may stop between any two steps, because every step is either a logged command,
@@ -8,17 +8,67 @@
 //!
 //! Not here: who leads, and when a term begins and ends (consensus).
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-use consensus::LeaderTerms;
-use platform::worker;
+use client::service::ScmService;
+use consensus::{Group, GroupConfig, LeaderTerms, Leadership};
+use futures_util::future::BoxFuture;
+use platform::{task, watch, worker};
+use wire::worker::OM_STATE_WORKER;
 
+use crate::config::OmConfig;
+use crate::error::OmError;
 use crate::server::Om;
+use crate::state::OmState;
 use crate::workers;
+
+fn group_config(config: &OmConfig) -> GroupConfig {
+    let mut group_config = GroupConfig {
+        log_segment_bytes: config.log_segment_bytes,
+        cache_bytes: config.cache_bytes,
+        workers: config.workers.clone(),
+        worker_name: OM_STATE_WORKER,
+        ..GroupConfig::new(config.group.name(), config.disk.clone(), config.cluster_id.0)
+    };
+    config.replica.configure(&mut group_config);
+    group_config
+}
+
+impl Om {
+    /// Opens or creates an OM and starts its background work.
+    pub fn open(
+        config: OmConfig,
+        scm: Arc<dyn ScmService>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, OmError>> {
+        // Boxed, so that OM's Raft driver is compiled here and not in every crate that calls this.
+        Box::pin(async move {
+            let group_config = group_config(&config);
+            // Replay reads the disk and may take long, so it must not run on an async thread.
+            let opened =
+                task::spawn_blocking(move || Group::open(group_config, OmState::default()));
+            let group = opened.await.map_err(|_| OmError::Died)??;
+            let leadership = group.leadership();
+            Ok(Self::start(config, scm, group, leadership))
+        })
+    }
+
+    /// Starts an OM with an open group. Its workers run while `leadership` says that it leads.
+    pub(crate) fn start(
+        config: OmConfig,
+        scm: Arc<dyn ScmService>,
+        group: Group<OmState>,
+        leadership: watch::Receiver<Leadership>,
+    ) -> Arc<Self> {
+        let om = Self::without_workers(config, scm, group, leadership);
+        let weak = Arc::downgrade(&om);
+        om.leader_task().start(om.leadership(), |terms| follow(weak, terms));
+        om
+    }
+}
 
 /// Starts and stops the workers as leadership comes and goes. Returns when it is told to stop or
 /// this OM is dropped.
-pub(crate) async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
+async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = om.upgrade() else { return };
         let running = workers::start(&leading, leading.memory_of(term));
@@ -36,14 +86,11 @@ pub(crate) async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use async_trait::async_trait;
-    use client::service::{CallError, OmService, ScmService, call_om};
-    use consensus::{Group, GroupConfig, Leadership};
+    use client::service::{CallError, OmService, call_om};
     use parking_lot::Mutex;
-    use platform::watch;
     use tempfile::TempDir;
     use wire::block::{DatanodeAddress, Pipeline, Replication, TokenKey};
     use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId};
@@ -55,8 +102,6 @@ mod tests {
     use wire::status::{Failure, Status};
 
     use super::*;
-    use crate::config::OmConfig;
-    use crate::state::OmState;
     use crate::state::tests::{block_id, bucket_ref, commit_key, entry_of, user};
 
     /// Grants one lease, and remembers which leases OM named at each comparison.

@@ -9,9 +9,9 @@
 //!  state/            commands, rows, and what each command does to them
 //!  workers/          the leader's background work
 //!
-//!  server.rs         opens OM; proposals and views
-//!  leader.rs         follows the terms of leadership
-//!  leader_memory.rs  what the leader keeps in memory
+//!  server.rs         proposals and views
+//!  leader.rs         opens OM; follows the terms of leadership
+//!  leader_memory/    what the leader keeps in memory
 //!  first_group.rs    what a further OM group asks of group 0
 //!  directory.rs      the names of buckets in several groups
 //!  locations.rs      where containers are
@@ -33,9 +33,9 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 
+mod account_locks;
 mod bucket_cache;
 mod calls;
-mod claims;
 mod config;
 mod directory;
 mod error;
@@ -50,7 +50,7 @@ mod recovery;
 mod seal;
 mod server;
 mod state;
-mod turns;
+mod target_assignment;
 mod workers;
 
 pub use calls::iam::check_access_key;

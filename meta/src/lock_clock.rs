@@ -38,7 +38,7 @@ use platform::worker::{self, Progress, Spec, Worker, Workers};
 use wire::clock::{self, UnixMs};
 use wire::status::Failure;
 
-use crate::state::command::{Floors, Stamp};
+use crate::state::cluster::time::{Floors, Stamp};
 
 /// How far the wall clock may run ahead, in milliseconds. Leap seconds and corrections by a time
 /// service stay below.

@@ -27,8 +27,9 @@ use wire::message_pack;
 use wire::om::{DataKey, Rejection, Secret};
 use zeroize::Zeroizing;
 
+use crate::state::credentials::schema::{AccessKeyRow, EncryptionKeyVersion};
+use crate::state::encoding::pair;
 use crate::state::iam::principal::TokenClaims;
-use crate::state::schema::{AccessKeyRow, EncryptionKeyVersion, pair};
 
 /// Names the use of the derived key, so that no other use of the cluster key shares it.
 const PURPOSE: &[u8] = b"ferrozone om seal of access keys 1";
@@ -46,12 +47,12 @@ const TARGET_PURPOSE: &[u8] = b"ferrozone om seal of targets 1";
 const CURSOR_PURPOSE: &[u8] = b"ferrozone om seal of cursors 1";
 
 /// Encrypts and decrypts secrets.
-pub(crate) struct Sealer(ClusterKey);
+pub(crate) struct SecretCipher(ClusterKey);
 
 /// A nonce that is long enough to be drawn at random any number of times.
 type LongNonce = [u8; 24];
 
-impl Sealer {
+impl SecretCipher {
     pub(crate) fn new(cluster_key: &ClusterKey) -> Self {
         Self(cluster_key.clone())
     }
@@ -244,13 +245,13 @@ mod tests {
 
     use super::*;
 
-    fn sealer_of(secret: u8) -> Sealer {
-        Sealer::new(&ClusterKey::new(Default::default(), [secret; 32]))
+    fn cipher_of(secret: u8) -> SecretCipher {
+        SecretCipher::new(&ClusterKey::new(Default::default(), [secret; 32]))
     }
 
     #[test]
     fn an_earlier_key_opens_stored_secrets_but_no_tokens() {
-        let (old, new, secret) = (sealer_of(1), sealer_of(2), Secret("s".into()));
+        let (old, new, secret) = (cipher_of(1), cipher_of(2), Secret("s".into()));
         let stored = old.seal_target_secret("a", &secret);
         let token = encrypt(&old.cipher(TOKEN_PURPOSE), "a", b"claims", [0; 24]);
         assert!(old.decrypt(TOKEN_PURPOSE, "a", &token).is_some());
@@ -268,9 +269,9 @@ mod tests {
 
     #[test]
     fn sealed_secret_opens_only_under_its_key_and_name() {
-        let sealer = sealer_of(1);
+        let cipher = cipher_of(1);
         let nonce = [7; 12];
-        let sealed = sealer.seal("AK", "secret", &nonce);
+        let sealed = cipher.seal("AK", "secret", &nonce);
         let row = AccessKeyRow {
             user: UserId("u".into()),
             nonce,
@@ -280,27 +281,27 @@ mod tests {
             details: None,
         };
 
-        assert_eq!(sealer.open("AK", &row).as_deref().map(String::as_str), Some("secret"));
-        assert_eq!(sealer.open("OTHER", &row), None);
-        assert_eq!(sealer_of(2).open("AK", &row), None);
+        assert_eq!(cipher.open("AK", &row).as_deref().map(String::as_str), Some("secret"));
+        assert_eq!(cipher.open("OTHER", &row), None);
+        assert_eq!(cipher_of(2).open("AK", &row), None);
     }
 
     #[test]
     fn data_keys_open_only_under_the_version_that_sealed_them() {
-        let sealer = sealer_of(1);
+        let cipher = cipher_of(1);
         let version = |material, nonce| EncryptionKeyVersion {
             created_ms: 0,
-            sealed: sealer.seal_material("a", &[material; 32], [nonce; 24]),
+            sealed: cipher.seal_material("a", &[material; 32], [nonce; 24]),
         };
         let (first, second) = (version(1, 1), version(2, 2));
         let data_key = DataKey([7; 32]);
-        let sealed = sealer.seal_data_key("a", &first, &data_key, [3; 24]).unwrap();
+        let sealed = cipher.seal_data_key("a", &first, &data_key, [3; 24]).unwrap();
 
-        assert_eq!(sealer.open_data_key("a", &first, &sealed), Some(data_key));
-        assert_eq!(sealer.open_data_key("a", &second, &sealed), None);
-        assert_eq!(sealer.open_data_key("b", &first, &sealed), None);
-        assert_eq!(sealer.open_data_key("a", &first, &sealed[..30]), None);
-        assert!(!sealer_of(2).opens("a", &first));
+        assert_eq!(cipher.open_data_key("a", &first, &sealed), Some(data_key));
+        assert_eq!(cipher.open_data_key("a", &second, &sealed), None);
+        assert_eq!(cipher.open_data_key("b", &first, &sealed), None);
+        assert_eq!(cipher.open_data_key("a", &first, &sealed[..30]), None);
+        assert!(!cipher_of(2).opens("a", &first));
     }
 
     /// The example of Amazon's Signature Version 4 documentation ("Deriving the signing key").

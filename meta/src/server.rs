@@ -17,14 +17,12 @@ use bytes::Bytes;
 use client::batch::CallBatcher;
 use client::service::{CallError, ScmService};
 use consensus::{
-    Group, GroupConfig, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError,
-    ReadError, ReadView, SnapshotStream, StoreError, Table,
+    Group, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError,
+    ReadView, SnapshotStream, StoreError, Table,
 };
-use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use platform::scan::{ScanSpeed, StepDeadline};
-use platform::task;
-use platform::watch;
+use platform::{task, watch};
 use wire::clock;
 use wire::group::{GroupInfo, MemberRole};
 use wire::host::HostPort;
@@ -32,21 +30,21 @@ use wire::ids::BucketId;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 use wire::recovery::OmEra;
 use wire::status::{Failure, Status};
-use wire::worker::{OM_STATE_WORKER, WorkerStatus};
+use wire::worker::WorkerStatus;
 
-use crate::claims::ChangeSignals;
 use crate::config::OmConfig;
-use crate::error::{self, OmError};
-use crate::leader;
+use crate::error;
 use crate::leader_memory::LeaderMemory;
 use crate::lock_clock::{self, LockClock};
 use crate::metrics::Metrics;
-use crate::seal::Sealer;
-use crate::state::command::{Apply, Command};
-use crate::state::schema::WORK;
-use crate::state::{
-    COUNTED_MAX, OmState, Output, Reply, RowsExt, StateError, bucket, deletion, lease,
-};
+use crate::seal::SecretCipher;
+use crate::state::apply::Apply;
+use crate::state::blocks::{deletion, lease};
+use crate::state::buckets::bucket;
+use crate::state::cluster::schema::WORK;
+use crate::state::command::Command;
+use crate::state::{COUNTED_MAX, OmState, Output, Reply, RowsExt, StateError};
+use crate::target_assignment::ChangeSignals;
 
 /// The longest time for which a read token can open a block after the block was freed. Three clocks
 /// are involved: those of the leader that signed the token, of the datanode that checks it, and of
@@ -61,7 +59,7 @@ pub struct Om {
     scm: Arc<dyn ScmService>,
     /// The memory of the term that this replica leads, or led last.
     memory: RwLock<Arc<LeaderMemory>>,
-    sealer: Sealer,
+    cipher: SecretCipher,
     metrics: Metrics,
     leader_task: LeaderTask,
     lock_clock: Arc<LockClock>,
@@ -99,38 +97,9 @@ struct EncodedCommand {
     journal: Option<BucketId>,
 }
 
-fn group_config(config: &OmConfig) -> GroupConfig {
-    let mut group_config = GroupConfig {
-        log_segment_bytes: config.log_segment_bytes,
-        cache_bytes: config.cache_bytes,
-        workers: config.workers.clone(),
-        worker_name: OM_STATE_WORKER,
-        ..GroupConfig::new(config.group.name(), config.disk.clone(), config.cluster_id.0)
-    };
-    config.replica.configure(&mut group_config);
-    group_config
-}
-
 impl Om {
-    /// Opens or creates an OM and starts its background work.
-    pub fn open(
-        config: OmConfig,
-        scm: Arc<dyn ScmService>,
-    ) -> BoxFuture<'static, Result<Arc<Self>, OmError>> {
-        // Boxed, so that OM's Raft driver is compiled here and not in every crate that calls this.
-        Box::pin(async move {
-            let group_config = group_config(&config);
-            // Replay reads the disk and may take long, so it must not run on an async thread.
-            let opened =
-                task::spawn_blocking(move || Group::open(group_config, OmState::default()));
-            let group = opened.await.map_err(|_| OmError::Died)??;
-            let leadership = group.leadership();
-            Ok(Self::start(config, scm, group, leadership))
-        })
-    }
-
-    /// Starts an OM with an open group. Its workers run while `leadership` says that it leads.
-    pub(crate) fn start(
+    /// Builds an OM around an open group, without the leader's workers. See [`Self::start`].
+    pub(crate) fn without_workers(
         config: OmConfig,
         scm: Arc<dyn ScmService>,
         group: Group<OmState>,
@@ -146,7 +115,7 @@ impl Om {
             leadership,
             memory: RwLock::new(Arc::new(new_memory(0, 0, &scm, &config))),
             scm,
-            sealer: Sealer::new(&config.cluster_key),
+            cipher: SecretCipher::new(&config.cluster_key),
             metrics: Metrics::new(),
             leader_task: LeaderTask::default(),
             lock_clock,
@@ -158,9 +127,11 @@ impl Om {
         });
 
         om.clock_keeper.start(&om.config.workers, &om.lock_clock);
-        let weak = Arc::downgrade(&om);
-        om.leader_task.start(om.leadership.clone(), |terms| leader::follow(weak, terms));
         om
+    }
+
+    pub(crate) fn leader_task(&self) -> &LeaderTask {
+        &self.leader_task
     }
 
     pub(crate) fn group(&self) -> &Group<OmState> {
@@ -245,8 +216,8 @@ impl Om {
         self.access_checks.as_ref()
     }
 
-    pub(crate) fn sealer(&self) -> &Sealer {
-        &self.sealer
+    pub(crate) fn cipher(&self) -> &SecretCipher {
+        &self.cipher
     }
 
     pub(crate) fn lock_clock(&self) -> &Arc<LockClock> {
@@ -384,7 +355,7 @@ impl Om {
     }
 
     /// Logs a command and returns its output once it is applied.
-    pub(crate) fn propose<C: Apply>(
+    pub(crate) fn propose<C: Apply + Into<Command>>(
         &self,
         command: C,
     ) -> impl Future<Output = Result<C::Output, CallError>> + Send {
@@ -395,7 +366,7 @@ impl Om {
     ///
     /// The command is encoded before the future exists. So the future has no room for it, and its
     /// code is generated once per type of output.
-    pub(crate) fn propose_with<C: Apply>(
+    pub(crate) fn propose_with<C: Apply + Into<Command>>(
         &self,
         command: C,
         priority: Priority,

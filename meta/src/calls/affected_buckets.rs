@@ -12,8 +12,10 @@ use wire::om::{
 };
 
 use crate::server::Om;
-use crate::state::schema::{BUCKET, BucketRow, bucket_of_row_key, decode};
-use crate::state::{RowsExt, StateError, bucket_config};
+use crate::state::buckets::bucket_config;
+use crate::state::buckets::schema::{BUCKET, BucketRow, bucket_of_row_key};
+use crate::state::encoding::decode;
+use crate::state::{RowsExt, StateError};
 
 /// Maximum number of buckets that a group describes.
 const DESCRIBED_MAX: usize = 100;

@@ -12,9 +12,13 @@ use super::{Handle, check_bucket};
 use crate::directory::NewBucket;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::Creation;
-use crate::state::schema::{PART, PartRow, UsageRow, part_row_key};
-use crate::state::{RowsExt, StateError, bucket, bucket_config, namespace, usage, version};
+use crate::state::buckets::schema::UsageRow;
+use crate::state::buckets::{bucket, bucket_config, usage};
+use crate::state::groups::directory::Creation;
+use crate::state::namespace::operator;
+use crate::state::objects::schema::{PART, PartRow, part_row_key};
+use crate::state::objects::version;
+use crate::state::{RowsExt, StateError};
 
 impl Handle for CreateBucket {
     async fn handle(mut self, om: &Om, memory: &LeaderMemory) -> Result<BucketInfo, CallError> {
@@ -30,7 +34,7 @@ impl Handle for CreateBucket {
 impl Handle for CreateNamespaceBucket {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
         let (volume, name) = (self.volume.clone(), self.name.clone());
-        let owner = namespace::unknown_user(self.owner.clone());
+        let owner = operator::unknown_user(self.owner.clone());
         let new = NewBucket { volume, name, owner, is_placed: self.source.is_none() };
         Box::pin(om.create_bucket(memory, new, self, Creation::InVolume)).await
     }

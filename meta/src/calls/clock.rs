@@ -27,12 +27,14 @@ use crate::config::OmConfig;
 use crate::leader_memory::LeaderMemory;
 use crate::lock_clock::LockClock;
 use crate::server::Om;
-use crate::state::lifecycle::LifecycleSearch;
-use crate::state::schema::{
-    BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow,
-    decode,
-};
-use crate::state::{RowsExt, bucket_config, end_of, snapshot_schedule};
+use crate::state::buckets::bucket_config;
+use crate::state::buckets::schema::{BUCKET, BucketRow};
+use crate::state::cluster::schema::{ClockRow, META, META_CLOCK};
+use crate::state::encoding::decode;
+use crate::state::objects::lifecycle::LifecycleSearch;
+use crate::state::objects::schema::{KEY, KeyRow, SearchPlace, VERSION, VersionRow};
+use crate::state::snapshots::snapshot_schedule;
+use crate::state::{RowsExt, end_of};
 
 /// Maximum number of rows that are read in the search. Status is asked often.
 const ROWS_MAX: usize = 10_000;

@@ -15,9 +15,8 @@ use wire::status::{Failure, Status};
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::SetEncryptionKey;
-use crate::state::encryption_key;
-use crate::state::schema::{EncryptionKeyRow, EncryptionKeyVersion};
+use crate::state::credentials::encryption_key::{self, SetEncryptionKey};
+use crate::state::credentials::schema::{EncryptionKeyRow, EncryptionKeyVersion};
 
 impl Handle for SealDataKey {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<ByteBuf, CallError> {
@@ -55,7 +54,7 @@ pub(super) fn seal(
 ) -> Result<ByteBuf, CallError> {
     let index = row.versions.len() - 1;
     let sealed =
-        om.sealer().seal_data_key(key, &row.versions[index], data_key, wire::random::array());
+        om.cipher().seal_data_key(key, &row.versions[index], data_key, wire::random::array());
 
     // The sealed key begins with the index of the version that sealed it.
     let mut response = (index as u32).to_be_bytes().to_vec();
@@ -81,9 +80,9 @@ pub(super) fn open(
     // A recovery may have moved the version. Sealing is authenticated, so no other one opens it.
     let named = row.versions.get(u32::from_be_bytes(*index) as usize);
     let mut versions = named.into_iter().chain(&row.versions);
-    match versions.find_map(|version| om.sealer().open_data_key(&call.key, version, sealed)) {
+    match versions.find_map(|version| om.cipher().open_data_key(&call.key, version, sealed)) {
         Some(data_key) => Ok(data_key),
-        None if row.versions.iter().all(|version| om.sealer().opens(&call.key, version)) => {
+        None if row.versions.iter().all(|version| om.cipher().opens(&call.key, version)) => {
             Err(Rejection::NoSuchEncryptionKey(call.key.clone()).into())
         }
         None => Err(wrong_cluster_key().into()),
@@ -95,7 +94,7 @@ impl Handle for ChangeEncryptionKey {
         let Self { key, change, owner } = self;
         let sealed = match change {
             EncryptionKeyChange::Create | EncryptionKeyChange::Rotate => {
-                om.sealer().seal_material(&key, &wire::random::array(), wire::random::array())
+                om.cipher().seal_material(&key, &wire::random::array(), wire::random::array())
             }
             EncryptionKeyChange::Disable | EncryptionKeyChange::Enable => ByteBuf::new(),
         };
@@ -116,7 +115,7 @@ impl Handle for ListEncryptionKeys {
             is_enabled: row.is_enabled,
             versions: row.versions.len() as u32,
             rotated_ms: created_ms(row.versions.last()),
-            is_readable: row.versions.iter().all(|version| om.sealer().opens(&key, version)),
+            is_readable: row.versions.iter().all(|version| om.cipher().opens(&key, version)),
             key,
         };
         Ok(rows.into_iter().map(info).collect())

@@ -19,11 +19,13 @@ use wire::om::{
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{EditEntities, EditReview};
+use crate::state::buckets::bucket;
+use crate::state::credentials::access;
+use crate::state::iam::entity::{EditEntities, EditReview};
 use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
 use crate::state::iam::rows::{self, no_such, refuse};
 use crate::state::iam::{account, admin, describe_keys, is_revocation, names};
-use crate::state::{RowsExt, StateError, access, bucket};
+use crate::state::{RowsExt, StateError};
 
 /// The lengths that an imported access key id may have.
 const ACCESS_KEY_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
@@ -283,7 +285,7 @@ fn seal(om: &Om, edit: &mut KeyEdit) -> Result<(), Rejection> {
     check_access_key(access_key, Some(plain)).map_err(invalid)?;
 
     let nonce = wire::random::array();
-    let sealed = om.sealer().seal(access_key, &plain.0, &nonce);
+    let sealed = om.cipher().seal(access_key, &plain.0, &nonce);
     *secret = KeySecret::Sealed { nonce, sealed };
     Ok(())
 }
@@ -314,7 +316,7 @@ impl Handle for IssueToken {
         let read = move |view: &ReadView| claims_of(view, self, origin, secret);
         let claims = om.read_in_turn(memory, view, &account, read).await?;
 
-        let token = om.sealer().seal_token(&om.token_name(&access_key), &claims);
+        let token = om.cipher().seal_token(&om.token_name(&access_key), &claims);
         if token.0.len() > SESSION_TOKEN_BYTES_MAX {
             let message = "The session policies and the identity do not fit into a session token.";
             return Err(Rejection::Iam(IamErrorKind::ValidationError, message.to_owned()).into());
@@ -354,7 +356,7 @@ fn origin_of(om: &Om, view: &ReadView, source: &TokenSource) -> Result<SessionOr
                 });
             };
             let TokenClaims { origin, role_ids, session, dialect, .. } =
-                om.sealer().open_token(&om.token_name(access_key), token)?;
+                om.cipher().open_token(&om.token_name(access_key), token)?;
             if dialect == wire::om::PolicyDialect::MinioOnly {
                 return Err(Rejection::InvalidToken.into());
             }

@@ -28,10 +28,13 @@ use super::{Handle, check_bucket};
 use crate::first_group;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{KeepWatch, SetTarget};
-use crate::state::schema::TargetRow;
-use crate::state::subscription::{self, StoredSubscription};
-use crate::state::{RowsExt, StateError, access, bucket, journal};
+use crate::state::buckets::bucket;
+use crate::state::cluster::deletion_guard;
+use crate::state::credentials::access;
+use crate::state::journal::changes::{self, KeepWatch};
+use crate::state::journal::schema::TargetRow;
+use crate::state::journal::subscription::{self, SetTarget, StoredSubscription};
+use crate::state::{RowsExt, StateError};
 
 /// How long a read waits for a change. After half a second the caller would ask another replica
 /// too.
@@ -79,7 +82,7 @@ impl Om {
 
     fn open_secret(&self, name: &str, sealed: Option<&ByteBuf>) -> Result<Option<Secret>, Failure> {
         let open = |sealed| {
-            self.sealer().open_target_secret(name, sealed).ok_or_else(|| {
+            self.cipher().open_target_secret(name, sealed).ok_or_else(|| {
                 let message =
                     "the target's secret is sealed under another cluster key: set it again";
                 Failure::new(Status::Internal, message)
@@ -94,9 +97,9 @@ impl Handle for PutTarget {
         self.check().map_err(Rejection::Invalid)?;
         let Self { name, settings, secret, authorization } = self;
 
-        let sealed = secret.map(|secret| om.sealer().seal_target_secret(&name, &secret));
+        let sealed = secret.map(|secret| om.cipher().seal_target_secret(&name, &secret));
         let sealed_authorization = authorization
-            .map(|value| om.sealer().seal_target_secret(&authorization_name(&name), &value));
+            .map(|value| om.cipher().seal_target_secret(&authorization_name(&name), &value));
         om.propose(SetTarget { name, settings, sealed, sealed_authorization }).await
     }
 }
@@ -149,7 +152,7 @@ fn status(
     subscription: &StoredSubscription,
 ) -> Result<SubscriptionStatus, StateError> {
     let state = &subscription.row.state;
-    let journal = journal::existing(view, subscription.bucket)?;
+    let journal = changes::existing(view, subscription.bucket)?;
     let missing = subscription::missing_count(state, &journal);
     let oldest = subscription::oldest_pending(view, subscription, &journal)?;
     // In replication a comparison makes up for what was dropped.
@@ -175,7 +178,7 @@ impl Handle for ClaimTargets {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<ClaimedTarget>, CallError> {
         om.read_applied(|view| {
             let mut by_target = BTreeMap::<_, Vec<_>>::new();
-            let is_held = crate::state::hold::is_restore_unconfirmed(view).unwrap_or(false);
+            let is_held = deletion_guard::is_restore_unconfirmed(view).unwrap_or(false);
             for subscription in subscription::list(view, None)? {
                 // A replica at its target cannot be taken back, so it waits for the confirmation.
                 if is_blocked(view, subscription.bucket)
@@ -239,9 +242,9 @@ impl Handle for ReadChanges {
                     return Err(Rejection::ObjectChanged.into());
                 }
                 let state = subscription::get(view, self.subscription)?.row.state;
-                let journal = journal::existing(view, bucket)?;
+                let journal = changes::existing(view, bucket)?;
                 let range = (journal.first, state.end.unwrap_or(journal.next));
-                let mut page = journal::page(view, bucket, from, range)?;
+                let mut page = changes::page(view, bucket, from, range)?;
 
                 if !state.is_replication && state.failures > 0 {
                     for (sequence, change) in &page.changes {
@@ -277,12 +280,12 @@ impl Handle for WatchChanges {
         let bucket = self.bucket.id;
         // Only the prefix can have blanks.
         let scope = format!("{} {} {}", self.bucket.name, self.watcher, self.prefix);
-        let from = match self.from.as_ref().map(|from| om.sealer().open_cursor(&scope, from)) {
+        let from = match self.from.as_ref().map(|from| om.cipher().open_cursor(&scope, from)) {
             Some(None) => return Ok(WatchPage::WrongCursor),
             opened => opened.flatten(),
         };
         let checked_journal = |view: &ReadView| {
-            Ok::<_, StateError>(journal::get(view, check_bucket(view, &self.bucket)?.id)?)
+            Ok::<_, StateError>(changes::get(view, check_bucket(view, &self.bucket)?.id)?)
         };
 
         // A new watch changes the bucket's configuration, so the next check makes the gateway ask
@@ -316,7 +319,7 @@ impl Handle for WatchChanges {
             Box::pin(om.check(memory, first_group::bucket_check(&self.bucket), false)).await?;
         }
 
-        let seal = |sequence| om.sealer().seal_cursor(&scope, bucket, sequence);
+        let seal = |sequence| om.cipher().seal_cursor(&scope, bucket, sequence);
         let changes = page.changes.into_iter().map(|(at, change)| (seal(at + 1), change)).collect();
         Ok(WatchPage::Changes { changes, next: seal(page.next), is_truncated })
     }
@@ -331,7 +334,7 @@ impl Handle for PollWatches {
             // Idle streams do not read their journals, so the poll renews their watches.
             let due = self.subjects.iter().filter_map(|subject| {
                 let WatchSubject::Journal(bucket) = *subject else { return None };
-                let watch = journal::get(view, bucket).ok()??.watch?;
+                let watch = changes::get(view, bucket).ok()??.watch?;
                 (now_ms.abs_diff(watch.used_ms) > renewal_ms).then_some(bucket)
             });
             let due: Vec<BucketId> = due.take(RENEWALS_PER_POLL_MAX).collect();
@@ -365,7 +368,7 @@ fn fingerprint(view: &ReadView, subject: &WatchSubject) -> Result<u64, StateErro
         WatchSubject::Name(name) => bucket::id_of_name(view, name).map(|id| id.hash(&mut hasher)),
         WatchSubject::Journal(id) => bucket::row_by_id(view, *id).and_then(|found| {
             let config_version = found.map(|(_, row)| row.config_version);
-            let end = journal::get(view, *id)?.map(|journal| journal.next);
+            let end = changes::get(view, *id)?.map(|journal| journal.next);
             (config_version, end).hash(&mut hasher);
             Ok(())
         }),
@@ -391,7 +394,7 @@ fn search(
             break;
         }
         let ChangePage { changes, next, .. } =
-            journal::page(view, bucket, found.next, (first, end))?;
+            changes::page(view, bucket, found.next, (first, end))?;
         found
             .changes
             .extend(changes.into_iter().filter(|it| it.1.key.as_str().starts_with(prefix)));

@@ -16,10 +16,11 @@ use wire::status::{Failure, Status};
 use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::subscription::StatusUse;
-use crate::state::{
-    StateError, block, bucket, last_tags, layout, lock, multipart, subscription, version,
-};
+use crate::state::StateError;
+use crate::state::blocks::{block, layout};
+use crate::state::buckets::bucket;
+use crate::state::objects::replication::{self, StatusUse};
+use crate::state::objects::{last_tags, lock, multipart, version};
 
 impl Handle for CommitKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<KeyCommitted, CallError> {
@@ -97,7 +98,7 @@ impl Handle for LookupKey {
         let bucket = bucket.map_err(|error| om.state_error(error))?;
         let found = version::object(view.as_ref(), &bucket, &self.key, self.version);
         let (_, row) = found.map_err(|error| om.state_error(error))?;
-        let replication_status = subscription::replication_status(
+        let replication_status = replication::replication_status(
             view.as_ref(),
             &bucket,
             &self.key,

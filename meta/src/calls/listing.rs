@@ -11,7 +11,10 @@ use wire::om::{
 use super::{Handle, check_bucket, check_reader};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::{RowsExt, bucket, listing, multipart, past_listing, version_listing};
+use crate::state::RowsExt;
+use crate::state::buckets::bucket;
+use crate::state::objects::{listing, multipart, version_listing};
+use crate::state::snapshots::snapshot_listing;
 
 /// Maximum number of rows that a listing reads without a blocking thread. This takes about 0.2 ms.
 const INLINE_ROWS_MAX: u32 = 100;
@@ -36,7 +39,7 @@ impl Handle for ListKeys {
                     None => listing::list_keys(view, bucket.id, &request)?,
                     // Even a short page of a snapshot may have to pass over many keys.
                     Some(_) if is_inline => return Ok(None),
-                    Some(id) => past_listing::list_keys(view, &bucket, id, &request)?,
+                    Some(id) => snapshot_listing::list_keys(view, &bucket, id, &request)?,
                 };
                 Ok(Some(KeyPage { read_index: view.applied_index()?, ..page }))
             })

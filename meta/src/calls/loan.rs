@@ -17,10 +17,10 @@ use wire::status::{Failure, Status};
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::RowsExt;
-use crate::state::lease::LeaseFilter;
-use crate::state::schema::{SESSION, SessionRow};
-use crate::state::{Lent, command, lease};
+use crate::state::blocks::lease::{self, LeaseFilter};
+use crate::state::cluster::schema::{SESSION, SessionRow};
+use crate::state::cluster::session;
+use crate::state::{Lent, RowsExt};
 use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
@@ -31,7 +31,7 @@ const EXTRA_LEASE_TIMEOUT: Duration = Duration::from_secs(4);
 impl Handle for OpenSession {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SessionId, CallError> {
         let Self { nonce, gateway } = self;
-        let session = om.propose(command::OpenSession { nonce, gateway }).await?;
+        let session = om.propose(session::OpenSession { nonce, gateway }).await?;
         memory.touch(session);
         Ok(session)
     }
@@ -53,7 +53,7 @@ impl Handle for RenewSession {
 
 impl Handle for EndSession {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
-        om.propose(command::EndSession { session: self.session }).await
+        om.propose(session::EndSession { session: self.session }).await
     }
 }
 
@@ -162,7 +162,11 @@ impl Om {
         request: &TakeLoan,
         lease: LeaseId,
     ) -> Result<Option<Loan>, CallError> {
-        let command = command::TakeLoan { context: request.context, lease, count: request.count };
+        let command = crate::state::blocks::loan::TakeLoan {
+            context: request.context,
+            lease,
+            count: request.count,
+        };
         let Some(lent) = self.propose(command).await? else { return Ok(None) };
 
         let token = memory.write_token(&lent, request.context.session)?;

@@ -35,7 +35,8 @@ use wire::om::{BucketRef, OmCall, OmReply, OmRequest, Rejection};
 
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::DirectCall;
+use crate::state::apply::DirectCall;
+use crate::state::command::Command;
 use crate::state::{self, Bucket, RowsExt, StateError};
 
 /// How the leader answers a call.
@@ -47,7 +48,7 @@ pub(crate) trait Handle: OmCall {
     ) -> impl Future<Output = Result<Self::Reply, CallError>> + Send;
 }
 
-impl<C: DirectCall> Handle for C {
+impl<C: DirectCall + Into<Command>> Handle for C {
     fn handle(
         self,
         om: &Om,
@@ -129,10 +130,10 @@ fn is_listed_by_followers(request: &OmRequest) -> bool {
 
 /// Returns the bucket of a call, unless the gateway authorized the call with outdated data.
 fn check_bucket(view: &ReadView, bucket: &BucketRef) -> Result<Bucket, StateError> {
-    state::bucket::check(view, view.current()?, bucket)
+    state::buckets::bucket::check(view, view.current()?, bucket)
 }
 
 /// Like [`check_bucket`], for a call that can also read a snapshot.
 fn check_reader(view: &ReadView, bucket: &BucketRef) -> Result<Bucket, StateError> {
-    Ok(state::bucket::check_reader(view, view.current()?, bucket)?.0)
+    Ok(state::buckets::bucket::check_reader(view, view.current()?, bucket)?.0)
 }

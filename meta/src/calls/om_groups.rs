@@ -21,13 +21,16 @@ use super::encryption_key::{create_default_key, open, seal};
 use crate::directory::note_freed;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::NoteOmGroup;
-use crate::state::schema::{META, META_SETTINGS_VERSION};
-use crate::state::{RowsExt, StateError, directory, encryption_key, groups, shared};
+use crate::state::buckets::cross_group;
+use crate::state::cluster::schema::{META, META_SETTINGS_VERSION};
+use crate::state::credentials::encryption_key;
+use crate::state::groups::membership::{self, NoteOmGroup};
+use crate::state::groups::{directory, replicated_settings};
+use crate::state::{RowsExt, StateError};
 
 impl Handle for ListOmGroups {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<OmGroupInfo>, CallError> {
-        let groups = om.read(|view| Ok(groups::list(view)?)).await?;
+        let groups = om.read(|view| Ok(cross_group::list(view)?)).await?;
         Ok(groups.into_iter().map(|(id, record)| OmGroupInfo { id, record }).collect())
     }
 }
@@ -58,7 +61,7 @@ impl Handle for ChangeOmGroups {
         let members = om.group().info().members;
         if let Some(node) = nodes.iter().find(|node| members.iter().any(|it| it.member.is_on(node)))
         {
-            return Err(groups::node_is_taken(node, OmGroupId::FIRST).into());
+            return Err(membership::node_is_taken(node, OmGroupId::FIRST).into());
         }
 
         // The group's objects outlive a restore of group 0, so each backup that knows the group
@@ -95,8 +98,9 @@ impl Handle for ReportOmGroup {
             era_floor,
         } = self;
         let note = NoteOmGroup { group, raft_id, members, voters, directory_hash, era_floor };
-        let is_new =
-            om.read(|view| Ok(groups::after_report(view, &note)? != groups::list(view)?)).await?;
+        let is_new = om
+            .read(|view| Ok(membership::after_report(view, &note)? != cross_group::list(view)?))
+            .await?;
         memory.reported_at.lock().insert(group, (Instant::now(), takes_buckets));
         if is_new {
             om.propose(note).await?;
@@ -105,11 +109,11 @@ impl Handle for ReportOmGroup {
 
         let state = om.read(|view| store_state(om, view)).await?;
         om.read_many(false, move |view| {
-            let directory_hash = groups::directory_hash(view, group)?;
+            let directory_hash = cross_group::directory_hash(view, group)?;
             Ok(OmGroupReported {
                 state,
                 directory_hash,
-                used_elsewhere: shared::used_without(view, group)?,
+                used_elsewhere: replicated_settings::used_without(view, group)?,
             })
         })
         .await
@@ -118,7 +122,8 @@ impl Handle for ReportOmGroup {
 
 impl Handle for ReadSharedRows {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<SharedRowPage, CallError> {
-        om.read_many(false, move |view| Ok(shared::page(view, self.kind, &self.from)?)).await
+        om.read_many(false, move |view| Ok(replicated_settings::page(view, self.kind, &self.from)?))
+            .await
     }
 }
 
@@ -139,7 +144,7 @@ impl Handle for CorrectDirectory {
 /// Only the reported era of a group passes, so no two eras serve at once.
 fn check_access(om: &Om, view: &ReadView, check: &AccessCheck) -> Result<StoreState, CallError> {
     let era = check.era;
-    let read = || match era.floor.cmp(&groups::era_floor(view, era.group)?) {
+    let read = || match era.floor.cmp(&membership::era_floor(view, era.group)?) {
         Ordering::Less => Ok(Err(era.ended())),
         Ordering::Equal => {
             directory::check(view, check).and_then(|()| store_state(om, view)).map(Ok)

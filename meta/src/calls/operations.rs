@@ -8,8 +8,9 @@ use wire::om::{
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::schema::{META, META_ALERTS, META_JOIN_TOKENS, META_RATE_LIMITS};
-use crate::state::{RowsExt, subscription};
+use crate::state::RowsExt;
+use crate::state::cluster::schema::{META, META_ALERTS, META_JOIN_TOKENS, META_RATE_LIMITS};
+use crate::state::journal::subscription;
 
 impl Handle for ListRateLimits {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<RateLimits, CallError> {

@@ -24,15 +24,19 @@ use super::Handle;
 use crate::calls::clock;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::schema::{
-    HOLDER, LOAN, META, META_LIFECYCLE_PAUSED, PAST, SESSION, SessionRow, TABLES, UPLOAD_ORDER,
-    USAGE, UsageRow, VOLUME, WORK, decode,
-};
-use crate::state::usage::volume_usage_key;
-use crate::state::{
-    COUNTED_MAX, RowsExt, StateError, bucket, damage, deletion, end_of, layout, namespace, version,
-    volume,
-};
+use crate::state::blocks::schema::LOAN;
+use crate::state::blocks::{deletion, layout};
+use crate::state::buckets::schema::{PREIMAGE, USAGE, UsageRow, VOLUME};
+use crate::state::buckets::usage::volume_usage_key;
+use crate::state::buckets::{bucket, volume};
+use crate::state::cluster::schema::{META, META_LIFECYCLE_PAUSED, SESSION, SessionRow, WORK};
+use crate::state::encoding::decode;
+use crate::state::namespace::operator;
+use crate::state::objects::schema::{REFCOUNT, UPLOAD_ORDER};
+use crate::state::objects::version;
+use crate::state::recovery::damage;
+use crate::state::schema::TABLES;
+use crate::state::{COUNTED_MAX, RowsExt, StateError, end_of};
 use crate::workers::{lifecycle_status, preview_lifecycle};
 
 impl Handle for GetOmOverview {
@@ -64,13 +68,13 @@ impl Handle for WhereKey {
 impl Handle for ListContainerKeys {
     async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<ContainerKeys, CallError> {
         self.max = self.max.min(PAGE_MAX);
-        om.read_many(false, move |view| Ok(namespace::container_keys(view, &self)?)).await
+        om.read_many(false, move |view| Ok(operator::container_keys(view, &self)?)).await
     }
 }
 
 impl Handle for ListKeysOfBlocks {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<Vec<KeyOfBlock>, CallError> {
-        om.read_many(false, move |view| Ok(namespace::keys_of(view, &self.blocks)?)).await
+        om.read_many(false, move |view| Ok(operator::keys_of(view, &self.blocks)?)).await
     }
 }
 
@@ -88,7 +92,7 @@ impl Handle for ListNamespaceBuckets {
         _: &LeaderMemory,
     ) -> Result<Vec<NamespaceBucket>, CallError> {
         self.max = self.max.min(PAGE_MAX);
-        om.read_many(false, move |view| namespace::list(view, &self)).await
+        om.read_many(false, move |view| operator::list(view, &self)).await
     }
 }
 
@@ -155,7 +159,7 @@ impl Handle for DeleteDamagedKey {
 
         let memory = om.leading()?;
         // A sweep may have been waiting for one of these rows.
-        let is_of_sweep = rows.iter().any(|(table, _)| [PAST, HOLDER].contains(table));
+        let is_of_sweep = rows.iter().any(|(table, _)| [PREIMAGE, REFCOUNT].contains(table));
         let waiting = memory.damaged_rows().into_iter();
         let waiting = waiting.filter(|(table, _)| is_of_sweep && *table == WORK.name());
         for (table, row_key) in waiting.map(|(_, row_key)| (WORK, row_key)).chain(rows) {
@@ -264,7 +268,7 @@ fn damaged_rows(
 
         found.count += 1;
         if found.rows.len() < max as usize {
-            let (bucket, key) = namespace::names_in(view, *table, row_key);
+            let (bucket, key) = operator::names_in(view, *table, row_key);
             found.rows.push(DamagedRow { table: (*name).to_owned(), bucket, key });
         }
     }

@@ -12,7 +12,9 @@ use wire::worker::WorkerActivity;
 use super::{Handle, affected_buckets};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::{RowsExt, hold, orphan};
+use crate::state::RowsExt;
+use crate::state::blocks::orphan;
+use crate::state::cluster::deletion_guard;
 use crate::workers::{RECONCILIATION_WORKER, orphan_hold};
 
 impl Handle for StartReconciliation {
@@ -43,9 +45,10 @@ impl Handle for GetReconciliation {
                 is_running,
                 last_pass,
                 hold: orphan_hold(view, memory)?,
-                doubt: hold::doubt(view)?,
+                doubt: deletion_guard::doubt(view)?,
                 is_closed: view.current()?.defaults.is_closed,
-                is_recovered_alone: hold::is_restored_here(view)? && !om.config().group.is_first(),
+                is_recovered_alone: deletion_guard::is_restored_here(view)?
+                    && !om.config().group.is_first(),
                 ..ReconciliationStatus::default()
             })
         };

@@ -19,8 +19,10 @@ use wire::upgrade::FeatureLevel;
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::schema::{META, META_ROOT_KEY, RootKeyRow};
-use crate::state::{RowsExt, StateError, access, command};
+use crate::state::cluster::schema::{META, META_ROOT_KEY};
+use crate::state::credentials::access::{self, SetRootKey};
+use crate::state::credentials::schema::RootKeyRow;
+use crate::state::{RowsExt, StateError};
 
 /// Maximum number of superseded credentials that are remembered.
 const FORMER_MAX: usize = 64;
@@ -74,7 +76,7 @@ impl Om {
         &self,
         view: &ReadView,
         request: &SyncRootKey,
-    ) -> Result<(RootKey, Option<command::SetRootKey>), CallError> {
+    ) -> Result<(RootKey, Option<SetRootKey>), CallError> {
         let stored = self.root_key(view).map_err(|error| self.state_error(error))?;
         let newest = merge(stored.as_ref(), &request.key, request.intent, wire::clock::now_ms());
 
@@ -86,7 +88,7 @@ impl Om {
         let replaces = stored.as_ref().map(|stored| stored.key.generation);
         let is_stored = key.is_none() && stored.is_some_and(|stored| stored.key == newest);
         let row = RootKeyRow { access_key, generation, former };
-        Ok((newest, (!is_stored).then_some(command::SetRootKey { replaces, row, key })))
+        Ok((newest, (!is_stored).then_some(SetRootKey { replaces, row, key })))
     }
 
     /// Returns root's credentials, unless there are none or their secret cannot be decrypted.
@@ -109,7 +111,7 @@ impl Om {
         // A recovery sets the version of every access key to the floor of its era.
         let is_legacy_backup =
             generation == 0 && key_row.access_version == self.group().info().recovery.era_floor;
-        Ok(self.sealer().open(&access_key, &key_row).map(|secret| StoredKey {
+        Ok(self.cipher().open(&access_key, &key_row).map(|secret| StoredKey {
             key: RootKey { access_key, secret_key: Secret(secret.to_string()), generation, former },
             is_legacy_backup,
         }))

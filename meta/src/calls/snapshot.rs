@@ -11,8 +11,11 @@ use super::{Handle, check_reader};
 use crate::directory::NewBucket;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::Creation;
-use crate::state::{RowsExt, bucket, past, past_listing, snapshot, usage};
+use crate::state::RowsExt;
+use crate::state::buckets::{bucket, snapshot, usage};
+use crate::state::groups::directory::Creation;
+use crate::state::objects::preimage;
+use crate::state::snapshots::snapshot_listing;
 
 impl Handle for ChangeSnapshots {
     async fn handle(
@@ -69,8 +72,8 @@ impl Handle for DiffSnapshot {
             let bucket = check_reader(view, &self.bucket)?;
             let to = self.to.as_ref().map(|to| snapshot::find(view, bucket.id, to)).transpose()?;
             let states = [bucket.snapshots.shown, to.map(|(id, _)| id)];
-            let states = states.map(|id| id.unwrap_or(past::PRESENT));
-            Ok(past_listing::diff(view, bucket.id, states, &self)?)
+            let states = states.map(|id| id.unwrap_or(preimage::PRESENT));
+            Ok(snapshot_listing::diff(view, bucket.id, states, &self)?)
         })
         .await
     }

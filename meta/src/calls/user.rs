@@ -15,10 +15,10 @@ use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::seal;
 use crate::server::Om;
-use crate::state::command;
+use crate::state::credentials::access;
 use crate::state::iam::principal::{self, Signer, TokenOrigin};
 use crate::state::iam::{account, rows};
-use crate::state::{RowsExt, StateError, access};
+use crate::state::{RowsExt, StateError};
 
 impl Handle for PutUser {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
@@ -36,7 +36,7 @@ impl Handle for RetainAccessKeys {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
         while !om.read(|view| Ok(access::unlisted_keys(view, &self.access_keys)?)).await?.is_empty()
         {
-            om.propose(command::RetainAccessKeys { access_keys: self.access_keys.clone() }).await?;
+            om.propose(access::RetainAccessKeys { access_keys: self.access_keys.clone() }).await?;
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Om {
         &self,
         view: &ReadView,
         request: PutUser,
-    ) -> Result<Option<command::PutUser>, CallError> {
+    ) -> Result<Option<access::PutUser>, CallError> {
         let PutUser { user, access_key, origin, secret } = request;
         match access::get(view, &access_key) {
             Ok((row, _)) if row.details.is_some() => {
@@ -102,7 +102,7 @@ impl Om {
                 return Err(Rejection::Invalid(message).into());
             }
             Ok((row, known)) => {
-                let stored = self.sealer().open(&access_key, &row);
+                let stored = self.cipher().open(&access_key, &row);
                 let is_same_key = stored.as_deref() == Some(&secret.0) && row.origin == origin;
                 if known.into_info() == user && is_same_key {
                     return Ok(None);
@@ -113,8 +113,8 @@ impl Om {
         }
 
         let nonce = wire::random::array();
-        let sealed = self.sealer().seal(&access_key, &secret.0, &nonce);
-        Ok(Some(command::PutUser { user, access_key, nonce, sealed, origin }))
+        let sealed = self.cipher().seal(&access_key, &secret.0, &nonce);
+        Ok(Some(access::PutUser { user, access_key, nonce, sealed, origin }))
     }
 
     /// Returns the secret of an access key, who has it, and the access version at which they were
@@ -139,7 +139,7 @@ impl Om {
         };
 
         let (secret, signer) = if let Some(token) = token {
-            let claims = self.sealer().open_token(&self.token_name(access_key), &token)?;
+            let claims = self.cipher().open_token(&self.token_name(access_key), &token)?;
             admit(match &claims.origin {
                 TokenOrigin::Key(access_key, _) if claims.role_ids.is_empty() => Some(access_key),
                 _ => None,
@@ -161,7 +161,7 @@ impl Om {
                 }
                 None => read(&view).map_err(failed)?,
             };
-            (self.sealer().open(access_key, &row), signer)
+            (self.cipher().open(access_key, &row), signer)
         };
 
         let secret = secret.ok_or_else(|| {

@@ -7,11 +7,14 @@ use consensus::{
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::upgrade::FeatureLevel;
 
+use crate::state::buckets::usage::{self, UsageDeltas};
+use crate::state::cluster::schema::{ClockRow, HISTORY, META, META_CLOCK};
 use crate::state::command::Command;
-use crate::state::schema::{ClockRow, HISTORY, META, META_CLOCK, TABLES, encode};
-use crate::state::summary;
-use crate::state::usage::UsageDeltas;
-use crate::state::{ClusterSettings, Reply, RowsExt, Txn, restored, session, usage};
+use crate::state::credentials::encryption_key;
+use crate::state::encoding::encode;
+use crate::state::recovery::restored;
+use crate::state::schema::TABLES;
+use crate::state::{ClusterSettings, Reply, RowsExt, Txn, dedup, summary};
 
 /// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to
 /// rows.
@@ -59,7 +62,7 @@ impl StateMachine for OmState {
             rows_written: 0,
         };
         let reply = match command.context() {
-            Some(context) => session::run_once(&mut txn, context, command)?,
+            Some(context) => dedup::run_once(&mut txn, context, command)?,
             None => command.run(&mut txn)?,
         };
         debug_assert!(
@@ -95,7 +98,7 @@ impl StateMachine for OmState {
     }
 
     fn is_preserved(table: &str, row_key: &[u8]) -> bool {
-        super::encryption_key::is_key_row(table, row_key)
+        encryption_key::is_key_row(table, row_key)
     }
 
     fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {

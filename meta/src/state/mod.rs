@@ -7,8 +7,10 @@
 //!                                     +--- request row: the reply ----+
 //! ```
 //!
-//! `command`, `reply` and `schema` are the stored formats. `machine` runs the steps above. Each
-//! other file has the commands and reads of one topic.
+//! `machine` and `dedup` run the steps above. `command` numbers all commands, and `schema` lists all
+//! tables. Each folder has the tables, commands and reads of one topic, and imports only folders
+//! that are listed before it: `cluster`, `credentials`, `blocks`, `buckets`, `journal`, `objects`,
+//! `namespace`, `snapshots`, `iam`, `groups`, `recovery`.
 //!
 //! Invariants:
 //! * A command that is rejected leaves no row but its stored reply.
@@ -18,63 +20,26 @@
 //! Not here: who proposes commands (see `calls` and `workers`), answers to reads (see `calls`,
 //! which uses the same functions).
 
-pub(crate) mod access;
-pub(crate) mod block;
-pub(crate) mod bucket;
-pub(crate) mod bucket_config;
-pub(crate) mod checksum;
+pub(crate) mod apply;
+pub(crate) mod blocks;
+pub(crate) mod buckets;
+pub(crate) mod cluster;
 pub(crate) mod command;
-pub(crate) mod condition;
-pub(crate) mod copy;
-pub(crate) mod damage;
-pub(crate) mod deletion;
-pub(crate) mod directory;
-pub(crate) mod encryption_key;
-pub(crate) mod footprint;
+pub(crate) mod credentials;
+pub(crate) mod dedup;
+pub(crate) mod encoding;
 pub(crate) mod groups;
-pub(crate) mod hold;
-pub(crate) mod holder;
 pub(crate) mod iam;
 pub(crate) mod journal;
-pub(crate) mod key;
-pub(crate) mod last_tags;
-pub(crate) mod layout;
-pub(crate) mod lease;
-pub(crate) mod lifecycle;
-pub(crate) mod listing;
-pub(crate) mod loan;
-pub(crate) mod lock;
 mod machine;
-pub(crate) mod multipart;
 pub(crate) mod namespace;
-mod operations;
-pub(crate) mod orphan;
-pub(crate) mod past;
-pub(crate) mod past_listing;
-mod rename;
-mod reply;
-pub(crate) mod restored;
-mod rollback;
+pub(crate) mod objects;
+pub(crate) mod recovery;
+pub(crate) mod reply;
 pub(crate) mod schema;
-pub(crate) mod session;
-pub(crate) mod settings;
-pub(crate) mod shared;
-mod short_row;
-pub(crate) mod snapshot;
-mod snapshot_change;
-pub(crate) mod snapshot_schedule;
-pub(crate) mod staging;
-pub(crate) mod subscription;
+pub(crate) mod snapshots;
 mod summary;
-mod sweep;
-pub(crate) mod time;
-pub(crate) mod upload_usage;
-pub(crate) mod usage;
-pub(crate) mod version;
-pub(crate) mod version_listing;
-pub(crate) mod volume;
 pub(crate) mod work;
-mod work_queue;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -96,11 +61,11 @@ use wire::upgrade::FeatureLevel;
 
 pub(crate) use self::machine::OmState;
 pub(crate) use self::reply::{Lent, Output, Reply};
-use crate::state::schema::{
-    BucketSnapshots, DefaultsRow, KEY, META, META_ACCESS_VERSION, META_DEFAULTS, VERSION, decode,
-    encode,
-};
-use crate::state::usage::UsageDeltas;
+use crate::state::buckets::schema::BucketSnapshots;
+use crate::state::buckets::usage::UsageDeltas;
+use crate::state::cluster::schema::{DefaultsRow, META, META_ACCESS_VERSION, META_DEFAULTS};
+use crate::state::encoding::{decode, encode};
+use crate::state::objects::schema::{KEY, VERSION};
 
 /// Why a command or call failed.
 #[derive(Debug)]
@@ -385,7 +350,7 @@ impl Txn<'_, '_> {
     ) -> Result<(), StoreError> {
         self.rows_written += 1;
         if [KEY, VERSION].contains(&table) {
-            return self.batch.put(table, row_key, &short_row::shorten(value));
+            return self.batch.put(table, row_key, &objects::short_row::shorten(value));
         }
         self.batch.put(table, row_key, value)
     }
@@ -487,5 +452,5 @@ impl Rows for Txn<'_, '_> {
 
 /// Returns the end of the range of row keys that begin with `prefix`.
 pub(crate) fn end_of(prefix: &[u8]) -> Vec<u8> {
-    schema::after_prefix(prefix).unwrap_or_else(|| vec![0xff; prefix.len() + 1])
+    encoding::after_prefix(prefix).unwrap_or_else(|| vec![0xff; prefix.len() + 1])
 }

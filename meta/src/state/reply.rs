@@ -2,14 +2,13 @@
 //! is stored for repeated requests as a [`Reply`].
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use wire::block::Pipeline;
 use wire::ids::{ContainerId, Generation, LoanId, LocalId, OmGroupId, SessionId, WriteId};
 use wire::om::{
     BucketInfo, Entity, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, SnapshotInfo,
     UploadCompleted,
 };
-
-use crate::state::schema::HandoverRow;
 
 /// Ids lent by one command. The leader adds the token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,4 +161,11 @@ outputs! {
     Moved(Vec<bool>),
     Entity(Option<Box<Entity>>),
     Snapshot(Option<SnapshotInfo>),
+}
+
+/// A batch of freed blocks on its way to SCM: the rows of `deleted` up to and including `last`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HandoverRow {
+    pub(crate) batch: u64,
+    pub(crate) last: ByteBuf,
 }

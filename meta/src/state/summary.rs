@@ -2,8 +2,11 @@
 
 use consensus::CommandSummary;
 
-use crate::state::command::{Command, Creation};
-use crate::state::schema::{BUCKET, BucketRow, decode};
+use crate::state::buckets::schema::{BUCKET, BucketRow};
+use crate::state::command::Command;
+use crate::state::credentials::encryption_key;
+use crate::state::encoding::decode;
+use crate::state::groups::directory::Creation;
 
 /// Returns the name of the bucket in a row, if it has object lock.
 pub(crate) fn locked_bucket(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
@@ -31,7 +34,7 @@ pub(crate) fn describe(command: &[u8]) -> CommandSummary {
         _ => None,
     };
     let preserved = match &command {
-        Command::SetEncryptionKey(body) => super::encryption_key::added_by(body, stamp.wall_ms),
+        Command::SetEncryptionKey(body) => encryption_key::added_by(body, stamp.wall_ms),
         _ => None,
     };
     CommandSummary { time_ms: Some(stamp.wall_ms), change: change_of(command), notable, preserved }

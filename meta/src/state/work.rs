@@ -11,21 +11,28 @@
 
 use consensus::{Priority, Row, Rows, StoreError, Table};
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
-use crate::state::command::{Apply, WorkOff};
-use crate::state::loan::LOANS_ENDED_MAX;
-use crate::state::schema::{
-    CHANGE, FAILURE, LAYOUT, LOAN, LOAN_SESSION, LayoutItem, LoanRow, PART, PartLayout, PartRow,
-    UPLOAD, USAGE, UploadRow, WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode,
-    encode, layout_row_key, pair,
+use crate::state::apply::Apply;
+use crate::state::blocks::loan::{self, LOANS_ENDED_MAX};
+use crate::state::blocks::schema::{
+    LAYOUT, LOAN, LOAN_SESSION, LayoutItem, LoanRow, PartLayout, layout_row_key,
 };
-use crate::state::time::Cutoff;
-use crate::state::upload_usage::upload_usage_key;
-use crate::state::{
-    RowsExt, StateError, Txn, after, block, deletion, end_of, journal, layout, lease, loan,
-    multipart, session, staging, sweep, work_queue,
-};
+use crate::state::blocks::{block, layout, lease, staging};
+use crate::state::buckets::schema::USAGE;
+use crate::state::buckets::upload_usage::upload_usage_key;
+use crate::state::cluster::schema::{REQUEST, WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow};
+use crate::state::cluster::time::Cutoff;
+use crate::state::cluster::{session, work_queue};
+use crate::state::encoding::{corrupt, decode, encode, pair};
+use crate::state::journal::changes;
+use crate::state::journal::schema::{CHANGE, FAILURE};
+use crate::state::objects::multipart;
+use crate::state::objects::schema::{PART, PartRow, UPLOAD, UploadRow};
+use crate::state::snapshots::sweep;
+use crate::state::{RowsExt, StateError, Txn, after, end_of};
 
 /// Maximum number of blocks that one step frees. Each takes two rows.
 const STEP_BLOCKS_MAX: usize = 200;
@@ -74,6 +81,12 @@ fn next_of(
     }
 }
 
+/// Do the next bounded piece of queued work.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WorkOff {
+    pub(crate) row_key: ByteBuf,
+}
+
 /// Does the next piece of the work in a row.
 impl Apply for WorkOff {
     type Output = u32;
@@ -105,8 +118,8 @@ impl Apply for WorkOff {
             }
             Work::Sweep { bucket } => sweep::step(txn, bucket).map(|()| None)?,
             Work::Journal { bucket } => {
-                journal::get(txn, bucket)?
-                    .map(|row| journal::trim(txn, bucket, row))
+                changes::get(txn, bucket)?
+                    .map(|row| changes::trim(txn, bucket, row))
                     .transpose()?;
                 None
             }
@@ -248,7 +261,7 @@ fn drop_parts(
 
         txn.delete(PART, &row_key)?;
         if !is_used {
-            deletion::release_part(txn, upload, &row)?;
+            multipart::release_part(txn, upload, &row)?;
         }
     }
     Ok((!is_last).then_some(Work::Parts { upload, used }))
@@ -294,7 +307,7 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
 
     let replies = session::row_keys(txn, &pair(session.0, 0), &end, STEP_ROWS_MAX)?;
     for row_key in &replies {
-        txn.delete(crate::state::schema::REQUEST, row_key)?;
+        txn.delete(REQUEST, row_key)?;
     }
     if replies.len() == STEP_ROWS_MAX {
         return Ok(Some(Work::Session { session }));
@@ -307,7 +320,8 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::schema::{encode, work_row_key};
+    use crate::state::cluster::schema::work_row_key;
+    use crate::state::encoding::encode;
     use crate::state::tests::TestState;
 
     #[test]

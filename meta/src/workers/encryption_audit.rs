@@ -20,11 +20,16 @@ use wire::operator::{DamagedRow, UndecryptableRows};
 use wire::status::{Failure, Status};
 
 use crate::server::Om;
-use crate::state::schema::{EncryptionFindings, KEY, KeyRow, PAST, VERSION, VersionRow};
-use crate::state::{RowsExt, after, namespace, past, shared};
+use crate::state::buckets::schema::PREIMAGE;
+use crate::state::groups::replicated_settings;
+use crate::state::namespace::operator;
+use crate::state::objects::preimage;
+use crate::state::objects::schema::{KEY, KeyRow, VERSION, VersionRow};
+use crate::state::recovery::schema::EncryptionFindings;
+use crate::state::{RowsExt, after};
 
 /// The tables with objects.
-const TABLES: [Table; 3] = [KEY, VERSION, PAST];
+const TABLES: [Table; 3] = [KEY, VERSION, PREIMAGE];
 /// Number of rows that one step reads.
 const STEP_ROWS: u64 = 256;
 /// Maximum number of objects that the leader lists.
@@ -127,7 +132,7 @@ pub(super) fn to_store(findings: &EncryptionFindings) -> Option<EncryptionFindin
 
 /// Returns the floor of group 0's era. It is 0 before the first recovery, and in group 0 itself.
 fn first_group_era(rows: &impl Rows) -> Result<u64, StoreError> {
-    Ok(shared::copied(rows)?.map_or(0, |state| state.era_floor))
+    Ok(replicated_settings::copied(rows)?.map_or(0, |state| state.era_floor))
 }
 
 /// Returns whether group 0 has been recovered since these findings were made.
@@ -136,8 +141,8 @@ pub(super) fn is_pending(rows: &impl Rows, last: &EncryptionFindings) -> Result<
 }
 
 fn object_in(table: Table, row_key: &[u8], value: &[u8]) -> Result<Option<KeyRow>, StoreError> {
-    if table == PAST {
-        return past::decode(row_key, value);
+    if table == PREIMAGE {
+        return preimage::decode(row_key, value);
     }
     if table == KEY {
         return KeyRow::decode(row_key, value).map(Some);
@@ -175,7 +180,7 @@ pub(crate) fn undecryptable_rows(
     for (name, row_key, version) in &findings.lost {
         let Some(table) = TABLES.into_iter().find(|table| table.name() == name) else { continue };
         if version_at(table, row_key) == Some(*version) {
-            let (bucket, key) = namespace::names_in(view, table, row_key);
+            let (bucket, key) = operator::names_in(view, table, row_key);
             rows.push(DamagedRow { table: name.clone(), bucket, key });
         }
     }

@@ -27,7 +27,8 @@ use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::after;
-use crate::state::schema::{BLOCK, BlockRow, BlockState, decode};
+use crate::state::blocks::schema::{BLOCK, BlockRow, BlockState};
+use crate::state::encoding::decode;
 
 /// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all
 /// before it answers.
@@ -177,7 +178,7 @@ mod tests {
     use wire::ids::{BucketId, WriteId};
 
     use super::*;
-    use crate::state::schema::encode;
+    use crate::state::encoding::encode;
 
     fn check(container: u64, first: u64, last: u64, live: &[(u64, u32)]) -> CheckBlocks {
         let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();

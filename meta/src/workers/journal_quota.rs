@@ -25,10 +25,12 @@ use super::reclaim::propose;
 use super::spec;
 use crate::error::failure_of;
 use crate::server::Om;
-use crate::state::command::{JournalAction, LimitJournal};
-use crate::state::schema::{CHANGE, FAILURE, JOURNAL, JournalRow, pair};
-use crate::state::subscription::{self, FAILURES_DROPPED_MAX, StoredSubscription};
-use crate::state::{RowsExt, StateError, bucket, end_of, footprint, groups, journal, usage};
+use crate::state::buckets::{bucket, cross_group, metadata_usage, usage};
+use crate::state::encoding::pair;
+use crate::state::journal::changes::{self, JournalAction, LimitJournal};
+use crate::state::journal::schema::{CHANGE, FAILURE, JOURNAL, JournalRow};
+use crate::state::journal::subscription::{self, FAILURES_DROPPED_MAX, StoredSubscription};
+use crate::state::{RowsExt, StateError, end_of};
 
 /// How many bytes the journals of an account may take beyond its quota.
 const ALLOWANCE_BYTES: u64 = 2_000_000;
@@ -99,8 +101,8 @@ pub(crate) fn due(rows: &impl Rows) -> Result<Vec<LimitJournal>, StateError> {
         let account = UserId(account);
         let Some(quota) = usage::account_quota(rows, &account)?.bytes else { continue };
         let used = usage::read(rows, &usage::account_usage_key(&account))?.charged_bytes();
-        let used = used.max(0) as u64 + footprint::charged_bytes(rows, &account)?;
-        let used = used + groups::used_elsewhere(rows, &usage::account_usage_key(&account))?;
+        let used = used.max(0) as u64 + metadata_usage::charged_bytes(rows, &account)?;
+        let used = used + cross_group::used_elsewhere(rows, &usage::account_usage_key(&account))?;
         let bytes_max = quota.saturating_sub(used).saturating_add(ALLOWANCE_BYTES);
 
         // One long key must not make all the events that wait look large.
@@ -156,7 +158,7 @@ fn shorten(mut journals: Vec<ChargedJournal>, bytes_max: u64, commands: &mut Vec
 impl ChargedJournal {
     /// Charges each row like the largest of its kind.
     fn new(bucket: BucketId, row: JournalRow, mut subscriptions: Vec<StoredSubscription>) -> Self {
-        let needed = subscriptions.iter().map(|it| journal::first_needed(&it.row.state, &row));
+        let needed = subscriptions.iter().map(|it| changes::first_needed(&it.row.state, &row));
         let first_waiting = needed.min().unwrap_or(row.next).clamp(row.first, row.next);
         subscriptions.retain(|it| !it.row.state.is_replication);
         Self {

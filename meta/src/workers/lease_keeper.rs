@@ -26,10 +26,13 @@ use super::spec;
 use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults, NoteSalvage};
-use crate::state::lease::LeaseFilter;
-use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
-use crate::state::{RowsExt, bucket, hold, lease};
+use crate::state::RowsExt;
+use crate::state::blocks::lease::{self, AddLease, DropLeases, EndLeases, LeaseFilter};
+use crate::state::blocks::schema::LeaseRow;
+use crate::state::buckets::bucket::{self, InitDefaults};
+use crate::state::cluster::deletion_guard;
+use crate::state::cluster::schema::{META, META_DEFAULTS};
+use crate::state::recovery::restored::NoteSalvage;
 
 /// OM asks for more ids when fewer than this are left. A gateway takes 256 at a time.
 const IDS_LOW: u64 = LEASE_IDS / 8;
@@ -132,7 +135,7 @@ fn holds_unknown_blocks(om: &Om) -> Result<bool, Failure> {
 }
 
 fn orphan_hold(om: &Om) -> Result<Option<OrphanHold>, Failure> {
-    hold::of_orphans(&om.applied_view()?).map_err(|error| om.fault(&error))
+    deletion_guard::of_orphans(&om.applied_view()?).map_err(|error| om.fault(&error))
 }
 
 fn publish(om: &Om, memory: &LeaderMemory) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {

@@ -25,7 +25,7 @@
 //!
 //! Not here: what rules say ([`wire::lifecycle`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +39,8 @@ use platform::scan::StepDeadline;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock::{self, UnixMs};
-use wire::ids::{BucketId, SessionId};
-use wire::lifecycle::{Day, Lifecycle};
+use wire::ids::BucketId;
+use wire::lifecycle::Lifecycle;
 use wire::names::{BucketName, S3_VOLUME};
 use wire::om::{
     AbortUpload, AccessCheck, Authority, BucketInfo, BucketRef, ChangeSource, DeleteKeys,
@@ -59,15 +59,16 @@ use crate::config::OmConfig;
 use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{MoveVersions, NoteLifecycle, OpenSession, VersionMove};
-use crate::state::lifecycle::{
-    LifecycleAction, LifecyclePage, LifecycleSearch, LifecycleTarget, key_at,
+use crate::state::buckets::schema::{BUCKET, bucket_of_row_key, bucket_row_key};
+use crate::state::buckets::{bucket, bucket_config, usage};
+use crate::state::cluster::schema::{META, META_LIFECYCLE, META_LIFECYCLE_PAUSED};
+use crate::state::cluster::session::OpenSession;
+use crate::state::objects::lifecycle::{
+    LifecycleAction, LifecyclePage, LifecycleSearch, LifecycleTarget, MoveVersions, NoteLifecycle,
+    VersionMove, key_at,
 };
-use crate::state::schema::{
-    BUCKET, LifecycleRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace,
-    bucket_of_row_key, bucket_row_key,
-};
-use crate::state::{RowsExt, StateError, bucket, bucket_config, end_of, usage};
+use crate::state::objects::schema::{LifecycleRow, SearchPlace};
+use crate::state::{RowsExt, StateError, end_of};
 
 /// Maximum number of rows in a page. Reading them from memory takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
@@ -94,55 +95,6 @@ const ROUND_COMMANDS_MAX: usize = 16;
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of examples for each rule in a preview.
 const EXAMPLES_MAX: usize = 3;
-
-/// What the worker remembers during a term.
-#[derive(Default)]
-pub(crate) struct LifecycleMemory {
-    /// Its progress. None until it was read from the state.
-    progress: Option<LifecycleRow>,
-    /// When the progress was last stored, in steady milliseconds.
-    saved_ms: u64,
-    /// Whether what was stored is out of date.
-    is_changed: bool,
-    /// The buckets that were scanned: the version of their configuration, and when they are
-    /// due again.
-    finished: BTreeMap<BucketId, (u64, UnixMs)>,
-    /// The bucket that is being scanned: its entry in `finished` once that is done.
-    begun: Option<(BucketId, (u64, UnixMs))>,
-    /// When to look for buckets again, in steady milliseconds.
-    next_scan_ms: u64,
-    /// How many rows of the present bucket were read in this term, and since when in steady
-    /// milliseconds.
-    read: (u64, u64),
-    /// The worker's session and the number of its next command.
-    session: Option<(SessionId, u64)>,
-    /// The number of the first command of the present round. All earlier ones are answered.
-    round_sequence: u64,
-    /// Since when buckets have been waiting, in steady milliseconds.
-    waiting_since_ms: Option<u64>,
-}
-
-impl LifecycleMemory {
-    /// Returns for how many milliseconds buckets have been waiting without a break.
-    pub(crate) fn pass_ms(&self) -> Option<u64> {
-        self.waiting_since_ms.map(|since_ms| steady_ms().saturating_sub(since_ms))
-    }
-
-    fn progress(&self, view: &ReadView) -> Result<LifecycleRow, StoreError> {
-        match &self.progress {
-            Some(progress) => Ok(progress.clone()),
-            None => Ok(view.row(META, META_LIFECYCLE)?.unwrap_or_default()),
-        }
-    }
-
-    /// Whether a bucket must be scanned now.
-    fn is_due(&self, bucket: &BucketInfo, now_ms: UnixMs, day: Day) -> bool {
-        self.finished.get(&bucket.id).is_none_or(|(version, again_ms)| {
-            let is_clock_set_back = *again_ms > day.later(now_ms, 0);
-            *version != bucket.config_version || *again_ms <= now_ms || is_clock_set_back
-        })
-    }
-}
 
 fn steady_ms() -> u64 {
     clock::steady_ns() / 1_000_000

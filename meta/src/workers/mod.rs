@@ -36,14 +36,12 @@ use wire::status::{Failure, Status};
 
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::hold;
+use crate::state::cluster::deletion_guard;
 
 pub(crate) use encryption_audit::undecryptable_rows;
 pub(crate) use lease_keeper::extra_lease;
-pub(crate) use lifecycle::{
-    LifecycleMemory, preview as preview_lifecycle, status as lifecycle_status,
-};
-pub(crate) use reconciliation::{RECONCILIATION_WORKER, ReconciliationMemory, orphan_hold};
+pub(crate) use lifecycle::{preview as preview_lifecycle, status as lifecycle_status};
+pub(crate) use reconciliation::{RECONCILIATION_WORKER, orphan_hold};
 
 /// The longest pause before a failed turn is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -91,7 +89,9 @@ fn queue_progress(done: u64) -> Progress {
 /// Whether a restore waits for its confirmation. Workers that delete are paused meanwhile. If the
 /// row cannot be read, their commands fail and report that.
 fn is_restore_unconfirmed(om: &Om) -> bool {
-    om.group().view().is_ok_and(|view| hold::is_restore_unconfirmed(&view).unwrap_or(false))
+    om.group()
+        .view()
+        .is_ok_and(|view| deletion_guard::is_restore_unconfirmed(&view).unwrap_or(false))
 }
 
 /// Fails if the clock may be wrong. Workers that act on the age of rows call it first.

@@ -23,24 +23,29 @@ use super::{BACKLOG_COUNTED_MAX, STEPS_MAX, check_clock, queue_progress, spec};
 use crate::error::failure_of;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::{
-    Apply, BeginHandover, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
-};
-use crate::state::deletion::HANDOVER_BLOCKS_MAX;
-use crate::state::loan::{LOANS_ENDED_MAX, first_of};
-use crate::state::multipart::UPLOADS_EXPIRED_MAX;
-use crate::state::schema::{
-    DELETED, HandoverRow, LOAN, LoanRow, SESSION, SessionRow, UPLOAD_DONE, UploadDoneRow, WORK,
-    pair,
-};
-use crate::state::time::Cutoff;
-use crate::state::{RowsExt, deletion, session, work};
+use crate::state::RowsExt;
+use crate::state::apply::Apply;
+use crate::state::blocks::deletion::{self, BeginHandover, FinishHandover, HANDOVER_BLOCKS_MAX};
+use crate::state::blocks::loan::{ExpireLoans, LOANS_ENDED_MAX, first_of};
+use crate::state::blocks::schema::{BLOCK, DELETED, LOAN, LoanRow};
+use crate::state::cluster::schema::{SESSION, SessionRow, WORK};
+use crate::state::cluster::session::{self, EndSession};
+use crate::state::cluster::time::Cutoff;
+use crate::state::command::Command;
+use crate::state::encoding::pair;
+use crate::state::objects::multipart::{ExpireUploads, UPLOADS_EXPIRED_MAX};
+use crate::state::objects::schema::{UPLOAD_DONE, UploadDoneRow};
+use crate::state::reply::HandoverRow;
+use crate::state::work::{self, WorkOff};
 
 /// Number of rows that are read at once in the search for old ones.
 const ROWS_SEEN_MAX: usize = 1000;
 
 /// Proposes a command for a worker. Returns None if the command fails on a damaged row.
-pub(super) async fn propose<C: Apply>(om: &Om, command: C) -> Result<Option<C::Output>, Failure> {
+pub(super) async fn propose<C: Apply + Into<Command>>(
+    om: &Om,
+    command: C,
+) -> Result<Option<C::Output>, Failure> {
     match om.propose(command).await {
         Ok(reply) => Ok(Some(reply)),
         Err(CallError::Rejected(Rejection::DamagedRow)) => Ok(None),
@@ -293,7 +298,7 @@ async fn hand_over_batch(
     om.count_damaged(memory, DELETED, &batch.damaged_rows);
     let block_rows: Vec<Vec<u8>> =
         batch.damaged_blocks.iter().map(|block| block.to_row_key().to_vec()).collect();
-    om.count_damaged(memory, crate::state::schema::BLOCK, &block_rows);
+    om.count_damaged(memory, BLOCK, &block_rows);
 
     let blocks: Vec<BlockId> = batch.blocks;
     memory.call(LogDeletions { batch: handover.batch, blocks, group: om.config().group }).await?;

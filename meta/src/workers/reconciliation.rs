@@ -26,7 +26,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use consensus::{Rows, StoreError};
-use parking_lot::Mutex;
 use platform::scan::StepDeadline;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::Notify;
@@ -43,12 +42,15 @@ use super::inspection::list_live_within;
 use super::reclaim::propose;
 use super::{STEPS_MAX, spec};
 use crate::leader_memory::LeaderMemory;
+use crate::leader_memory::reconciliation::ReconciliationMemory;
 use crate::server::Om;
-use crate::state::command::{FreeOrphans, NoteReconciliation};
-use crate::state::schema::{
-    BLOCK, EncryptionFindings, META, META_RECONCILIATION, ReconciliationRow,
-};
-use crate::state::{RowsExt, hold, orphan};
+use crate::state::RowsExt;
+use crate::state::blocks::orphan::{self, FreeOrphans};
+use crate::state::blocks::schema::BLOCK;
+use crate::state::cluster::deletion_guard;
+use crate::state::cluster::schema::{META, META_RECONCILIATION};
+use crate::state::recovery::restored::NoteReconciliation;
+use crate::state::recovery::schema::ReconciliationRow;
 
 /// The name of the worker.
 pub(crate) const RECONCILIATION_WORKER: &str = "reconciliation";
@@ -69,81 +71,19 @@ const GONE_INTERVAL_MS: u64 = 60_000;
 /// Maximum number of such containers that are remembered. Status names only the first keys anyway.
 const GONE_MAX: usize = 1000;
 
-/// What the worker shares with operators' calls.
-#[derive(Default)]
-pub(crate) struct ReconciliationMemory {
-    state: Mutex<PassState>,
-    wakeup: Notify,
-}
-
-#[derive(Default)]
-struct PassState {
-    /// When the next pass begins, in steady milliseconds.
-    due_ms: u64,
-    is_requested: bool,
-    is_running: bool,
-    last: Option<ReconciliationPass>,
-    /// Containers with live blocks that SCM does not have.
-    gone: BTreeSet<ContainerId>,
-    /// The containers of the next partial pass.
-    requested: BTreeSet<ContainerId>,
-    encryption: EncryptionFindings,
-}
-
-impl PassState {
-    fn is_due(&self) -> bool {
-        self.is_requested || steady_ms() >= self.due_ms
+/// Returns the pass that must begin, if any, and marks it as running.
+fn begin_pass(memory: &ReconciliationMemory) -> Option<Pass> {
+    let mut state = memory.state.lock();
+    state.is_running = state.is_due();
+    // An operator's request is stored at once, so that a new leader follows it.
+    let delay_ms = if std::mem::take(&mut state.is_requested) { 0 } else { SAVE_INTERVAL_MS };
+    let containers = std::mem::take(&mut state.requested);
+    if state.is_running {
+        return Some(Pass { save_ms: steady_ms() + delay_ms, ..Pass::default() });
     }
-}
-
-impl ReconciliationMemory {
-    /// Has a pass begin now, or after the one that is under way.
-    pub(crate) fn request_pass(&self) {
-        self.state.lock().is_requested = true;
-        self.wakeup.notify_one();
-    }
-
-    /// Has these containers checked soon.
-    pub(crate) fn request_containers(&self, containers: Vec<ContainerId>) {
-        self.state.lock().requested.extend(containers);
-        self.wakeup.notify_one();
-    }
-
-    /// Returns whether a pass is under way or due, and the last complete one.
-    pub(crate) fn progress(&self) -> (bool, Option<ReconciliationPass>) {
-        let state = self.state.lock();
-        (state.is_running || state.is_due(), state.last.clone())
-    }
-
-    /// Returns the result of the last search for objects whose encryption key is lost.
-    pub(crate) fn encryption_findings(&self) -> EncryptionFindings {
-        self.state.lock().encryption.clone()
-    }
-
-    /// Returns the pass that must begin, if any, and marks it as running.
-    fn begin_pass(&self) -> Option<Pass> {
-        let mut state = self.state.lock();
-        state.is_running = state.is_due();
-        // An operator's request is stored at once, so that a new leader follows it.
-        let delay_ms = if std::mem::take(&mut state.is_requested) { 0 } else { SAVE_INTERVAL_MS };
-        let containers = std::mem::take(&mut state.requested);
-        if state.is_running {
-            return Some(Pass { save_ms: steady_ms() + delay_ms, ..Pass::default() });
-        }
-        let (listed_until, save_ms) = (ContainerId(u64::MAX), u64::MAX);
-        let partial =
-            Pass { containers, listed_until, save_ms, is_partial: true, ..Pass::default() };
-        Some(partial).filter(|pass| !pass.containers.is_empty())
-    }
-
-    /// Takes over the last complete pass, after which the next one is due in `pause_ms`.
-    fn set_last(&self, last: Option<ReconciliationPass>, pause_ms: u64, is_running: bool) {
-        // A pass with a date in the future has an unknown age.
-        let age_ms = last.as_ref().map_or(u64::MAX, |last| clock::now_ms().abs_diff(last.ended_ms));
-        let mut state = self.state.lock();
-        state.due_ms = steady_ms().saturating_add(pause_ms.saturating_sub(age_ms));
-        (state.is_running, state.last) = (is_running, last);
-    }
+    let (listed_until, save_ms) = (ContainerId(u64::MAX), u64::MAX);
+    let partial = Pass { containers, listed_until, save_ms, is_partial: true, ..Pass::default() };
+    Some(partial).filter(|pass| !pass.containers.is_empty())
 }
 
 fn steady_ms() -> u64 {
@@ -262,7 +202,7 @@ impl Worker for Reconciliation {
             self.has_checked_open = check_open(om, memory).await.unwrap_or(false);
         }
         if self.pass.is_none() {
-            self.pass = memory.reconciliation.begin_pass();
+            self.pass = begin_pass(&memory.reconciliation);
         }
         let Some(pass) = &mut self.pass else { return Ok(Progress::done(0)) };
 
@@ -322,8 +262,8 @@ impl Worker for Reconciliation {
 
 /// Returns the milliseconds between two passes.
 fn pause_ms(om: &Om) -> Result<u64, Failure> {
-    let is_restored =
-        hold::is_restore_unconfirmed(&om.applied_view()?).map_err(|error| om.fault(&error))?;
+    let is_restored = deletion_guard::is_restore_unconfirmed(&om.applied_view()?)
+        .map_err(|error| om.fault(&error))?;
     Ok(if is_restored { RESTORE_PAUSE_MS } else { om.config().reconciliation_interval_ms })
 }
 
@@ -357,7 +297,7 @@ pub(crate) fn orphan_hold(
     memory: &LeaderMemory,
 ) -> Result<Option<OrphanHold>, StoreError> {
     let damage = (memory.damaged_count() > 0).then_some(OrphanHold::DamagedRows);
-    Ok(hold::of_orphans(rows)?.or(damage))
+    Ok(deletion_guard::of_orphans(rows)?.or(damage))
 }
 
 /// Frees the orphans among the blocks that wait at SCM. Returns how many blocks it judged, and

@@ -18,9 +18,9 @@ use wire::status::Failure;
 use super::spec;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::command::RetireContainer;
-use crate::state::hold;
-use crate::state::lease;
+use crate::state::blocks::lease::{self, RetireContainer};
+use crate::state::cluster::deletion_guard;
+use crate::workers::reclaim;
 
 /// Maximum number of candidates per call.
 const CANDIDATES_MAX: u32 = 100;
@@ -75,7 +75,9 @@ impl Worker for ContainerRetirement {
     }
 
     fn is_paused_by(&self, om: &Om) -> bool {
-        om.group().view().is_ok_and(|view| hold::of_orphans(&view).is_ok_and(|hold| hold.is_some()))
+        om.group()
+            .view()
+            .is_ok_and(|view| deletion_guard::of_orphans(&view).is_ok_and(|hold| hold.is_some()))
     }
 }
 
@@ -96,7 +98,7 @@ async fn retire_one(
         Err(error) => return Err(om.fault(&error)),
     }
 
-    let retired = super::reclaim::propose(om, RetireContainer { container }).await?;
+    let retired = reclaim::propose(om, RetireContainer { container }).await?;
     if retired != Some(true) {
         return Ok(false);
     }

@@ -17,9 +17,10 @@ use wire::status::Failure;
 use super::reclaim::propose;
 use super::{STEPS_MAX, check_clock, spec};
 use crate::server::Om;
-use crate::state::command::RunSchedule;
-use crate::state::schema::{BucketRow, SCHEDULE};
-use crate::state::{RowsExt, StateError, bucket, snapshot_schedule};
+use crate::state::buckets::bucket;
+use crate::state::buckets::schema::{BucketRow, SCHEDULE};
+use crate::state::snapshots::snapshot_schedule::{self, RunSchedule};
+use crate::state::{RowsExt, StateError};
 
 /// The pause between turns in milliseconds. It is half the shortest interval of a schedule.
 const INTERVAL_MS: u64 = 500;

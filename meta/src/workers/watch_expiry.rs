@@ -12,9 +12,9 @@ use wire::status::Failure;
 use super::reclaim::propose;
 use super::{check_clock, spec};
 use crate::server::Om;
-use crate::state::command::TrimWatch;
-use crate::state::schema::{JOURNAL, JournalRow};
-use crate::state::{RowsExt, journal};
+use crate::state::RowsExt;
+use crate::state::journal::changes::{self, TrimWatch};
+use crate::state::journal::schema::{JOURNAL, JournalRow};
 
 /// Number of turns in a day.
 const TURNS_PER_DAY: u64 = 24;
@@ -49,7 +49,7 @@ fn due(view: &ReadView, before_ms: UnixMs) -> Result<Vec<TrimWatch>, StoreError>
     for (row_key, row) in view.readable_rows::<JournalRow>(JOURNAL, &[], None, usize::MAX)?.rows {
         let (Some(watch), Some(id)) = (row.watch, row_key.first_chunk()) else { continue };
         let (bucket, kept) = (BucketId(u64::from_be_bytes(*id)), watch.first.max(row.first));
-        let first = journal::first_since(view, bucket, (kept, row.next), before_ms)?;
+        let first = changes::first_since(view, bucket, (kept, row.next), before_ms)?;
         if first > kept || watch.used_ms < before_ms {
             commands.push(TrimWatch { bucket, first, used_before_ms: before_ms });
         }

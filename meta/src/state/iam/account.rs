@@ -18,16 +18,19 @@ use wire::om::{
 use super::keys;
 use super::rows::{self, account_key, id_key, no_such, refuse};
 use super::rules::{check_name, invalid};
-use crate::state::command::Apply;
-use crate::state::schema::{
-    ACCESS, ACCESS_USER, AccountRow, IdRow, OWNER, SCHEDULE, USAGE, UsageRow, UserRow,
-    access_row_key, bucket_row_key, owner_row_key,
+use crate::state::apply::Apply;
+use crate::state::buckets::schema::{
+    OWNER, SCHEDULE, USAGE, UsageRow, bucket_row_key, owner_row_key,
 };
-use crate::state::usage::{self, account_usage_key, bucket_usage_key};
-use crate::state::{
-    RowsExt, StateError, Txn, access, after, bucket, bucket_config, end_of, footprint, groups,
-    snapshot, snapshot_change, subscription,
+use crate::state::buckets::usage::{self, account_usage_key, bucket_usage_key};
+use crate::state::buckets::{bucket, bucket_config, cross_group, metadata_usage, snapshot};
+use crate::state::credentials::access;
+use crate::state::credentials::schema::{
+    ACCESS, ACCESS_USER, AccountRow, IdRow, UserRow, access_row_key,
 };
+use crate::state::journal::subscription;
+use crate::state::snapshots::snapshot_change;
+use crate::state::{RowsExt, StateError, Txn, after, end_of};
 
 /// Maximum length in bytes of an imported canonical id, display name or e-mail address.
 const IMPORTED_NAME_BYTES_MAX: usize = 256;
@@ -74,7 +77,7 @@ pub(crate) fn describe(rows: &impl Rows, user: UserRow) -> Result<Account, Store
         quota,
         buckets: bucket::owned_count(rows, &user.id)?,
         used_bytes: used.charged_bytes().max(0) as u64
-            + groups::used_elsewhere(rows, &account_usage_key(&user.id))?,
+            + cross_group::used_elsewhere(rows, &account_usage_key(&user.id))?,
         entities,
         canonical_id: user.id,
     })
@@ -135,7 +138,7 @@ impl Apply for ChangeAccount {
                 }
                 AccountEdit::SetQuota(quota) => {
                     count_usage(txn, &account, quota)?;
-                    groups::note_settings_changed(txn)?;
+                    cross_group::note_settings_changed(txn)?;
                     row.quota = quota;
                 }
                 AccountEdit::Key(edit) => {
@@ -233,7 +236,7 @@ fn delete(txn: &mut Txn<'_, '_>, user: &UserRow, row: &AccountRow) -> Result<(),
     row.root_keys.iter().try_for_each(|access_key| keys::delete(txn, access_key))?;
     txn.delete(USAGE, &account_usage_key(&user.id))?;
     txn.delete(ACCESS, &id_key(&account_id(&user.id.0)))?;
-    groups::note_settings_changed(txn)?;
+    cross_group::note_settings_changed(txn)?;
     txn.delete(ACCESS, &account_key(&user.id))?;
     txn.delete(ACCESS, &access_row_key(ACCESS_USER, &user.id.0))?;
     Ok(())
@@ -306,12 +309,12 @@ impl Apply for InterveneInBucket {
                 bucket::add_to_owner(txn, &owner.id, &found.name)?;
                 let used = usage::before_command(txn, &bucket_usage_key(row.id))?;
                 txn.usage.transfer(&row.owner.id, &owner.id, used);
-                footprint::transfer(txn, row.id, &row.owner.id, &owner.id)?;
+                metadata_usage::transfer(txn, row.id, &row.owner.id, &owner.id)?;
 
                 let row_key = bucket_row_key(found.volume.as_str(), found.name.as_str());
-                groups::note_bucket(txn, &row_key, &row)?;
+                cross_group::note_bucket(txn, &row_key, &row)?;
                 row.owner = owner;
-                groups::note_bucket(txn, &row_key, &row)?;
+                cross_group::note_bucket(txn, &row_key, &row)?;
             }
         }
         Ok(bucket::put_changed(txn, &found, row)?)

@@ -23,7 +23,8 @@ use wire::om::{
 
 use super::rows::{self, entity_key, refuse};
 use super::rules::{at_most, invalid};
-use crate::state::schema::{ACCESS, EntityRow};
+use crate::state::credentials::schema::ACCESS;
+use crate::state::iam::rows::EntityRow;
 use crate::state::{RowsExt, StateError, after, end_of};
 
 /// Refuses changes that would break the invariants.

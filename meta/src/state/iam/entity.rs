@@ -8,6 +8,7 @@
 //! Not here: who may change what admin actions depend on (see `admin`).
 
 use consensus::{Rows, StoreError};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::om::{
@@ -17,13 +18,16 @@ use wire::om::{
 };
 
 use super::admin::{self, AdminActions, only_for_root};
+use super::rows::EntityRow;
 use super::rows::{self, entity_key, id_key, link_key, no_such, refuse};
 use super::rules::{self, at_most, invalid};
 use super::{account, keys, names, principal};
-use crate::state::command::{Apply, EditEntities, EditReview};
-use crate::state::footprint::{self, Holder, Purpose};
-use crate::state::schema::{ACCESS, AccountRow, EntityRow, IdRow, encode};
-use crate::state::{StateError, Txn, access};
+use crate::state::apply::Apply;
+use crate::state::buckets::metadata_usage::{self, Purpose, Resource};
+use crate::state::credentials::access;
+use crate::state::credentials::schema::{ACCESS, AccountRow, IdRow};
+use crate::state::encoding::encode;
+use crate::state::{StateError, Txn};
 
 /// Maximum number of rows that one edit writes, together with those that finish its change.
 const EDIT_ROWS_MAX: usize = 80;
@@ -34,6 +38,27 @@ const PROMOTED_MAX: usize = 200;
 const KEY_BYTES: usize = 640;
 /// Size in bytes of the row of a link.
 const LINK_BYTES: usize = 64;
+
+/// Change users, groups, roles, managed policies or providers. New secrets are sealed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EditEntities {
+    pub(crate) request: ChangeEntities,
+    /// The ids of new entities are derived from it.
+    #[serde(with = "serde_bytes")]
+    pub(crate) seed: [u8; 16],
+    /// Leaders always set it. Without it, apply checks the admin actions itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) review: Option<EditReview>,
+}
+
+/// What the leader has found out about an [`EditEntities`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EditReview {
+    /// The access version at which the changes broke no rule about admin actions.
+    pub(crate) access_version: u64,
+    /// Whether all that they add may take access away.
+    pub(crate) is_revocation: bool,
+}
 
 impl Apply for EditEntities {
     type Output = Option<Box<Entity>>;
@@ -151,7 +176,7 @@ impl Editor<'_, '_, '_> {
         if is_deleted {
             self.txn.delete(ACCESS, &id_key(&row.entity.id))?;
             self.count(kind, false)?;
-            footprint::remove(self.txn, self.account, Holder::Entity(&row.entity.id))?;
+            metadata_usage::remove(self.txn, self.account, Resource::Entity(&row.entity.id))?;
             return Ok(None);
         }
         if !had_admin_actions && self.has_admin_actions(&row)? {
@@ -248,14 +273,16 @@ impl Editor<'_, '_, '_> {
 
     /// Counts the entity's new size in its account's footprint. `old` is None for a new entity.
     fn count_bytes(&mut self, row: &EntityRow, old: Option<usize>) -> Result<(), StateError> {
-        let (holder, new) = (Holder::Entity(&row.entity.id), stored_bytes(row));
+        let (holder, new) = (Resource::Entity(&row.entity.id), stored_bytes(row));
         let purpose = match self.review {
             Some(EditReview { is_revocation: true, .. }) => Purpose::Revocation,
             _ => Purpose::Ordinary,
         };
         let counted = match old {
-            Some(old) => footprint::resize(self.txn, self.account, holder, [old, new], purpose),
-            None => footprint::create(self.txn, self.account, holder, new, purpose),
+            Some(old) => {
+                metadata_usage::resize(self.txn, self.account, holder, [old, new], purpose)
+            }
+            None => metadata_usage::create(self.txn, self.account, holder, new, purpose),
         };
 
         counted.map_err(|error| match error {

@@ -10,8 +10,8 @@ use wire::om::{
 
 use super::rows::{self, no_such, refuse};
 use super::rules::{at_most, invalid};
-use crate::state::command::{Apply, DirectCall};
-use crate::state::schema::{
+use crate::state::apply::{Apply, DirectCall};
+use crate::state::credentials::schema::{
     ACCESS, ACCESS_KEY, ACCESS_USED, AccessKeyRow, KeyDetails, access_row_key,
 };
 use crate::state::{RowsExt, StateError, Txn};

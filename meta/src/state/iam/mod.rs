@@ -23,7 +23,7 @@
 
 pub(crate) mod account;
 pub(crate) mod admin;
-mod entity;
+pub(crate) mod entity;
 mod keys;
 pub(crate) mod names;
 pub(crate) mod principal;

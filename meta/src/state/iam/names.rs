@@ -16,7 +16,8 @@ use consensus::{Rows, StoreError};
 use wire::om::{EntityKind, FindPrincipals, FoundPrincipal, PrincipalLookup};
 
 use super::rows;
-use crate::state::schema::{ACCESS, ACCESS_FORMER, EntityRow, access_row_key};
+use crate::state::credentials::schema::{ACCESS, ACCESS_FORMER, access_row_key};
+use crate::state::iam::rows::EntityRow;
 use crate::state::{RowsExt, Txn};
 
 /// Answers `FindPrincipals`.

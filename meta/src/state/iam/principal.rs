@@ -22,8 +22,9 @@ use wire::om::{
 
 use super::{account, admin, keys, rows};
 use crate::state::StateError;
-use crate::state::access::{self, Dependency};
-use crate::state::schema::{AccessKeyRow, EntityRow, UserRow};
+use crate::state::credentials::access::{self, Dependency};
+use crate::state::credentials::schema::{AccessKeyRow, UserRow};
+use crate::state::iam::rows::EntityRow;
 
 /// Maximum size in bytes of all policies of a user or role. Each gateway fetches and keeps them.
 const PRINCIPAL_POLICY_BYTES_MAX: usize = 192 << 10;

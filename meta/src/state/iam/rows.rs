@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
+use serde::{Deserialize, Serialize};
 use wire::om::{
     Entity, EntityKind, EntityPage, EntitySelection, IamErrorKind, ListEntities, Rejection, UserId,
 };
 
-use crate::state::schema::{
-    ACCESS, ACCESS_ACCOUNT, ACCESS_ENTITY, ACCESS_ID, ACCESS_LINK, AccountRow, EntityRow, IdRow,
-    access_row_key, corrupt, decode, encode,
+use crate::state::credentials::schema::{
+    ACCESS, ACCESS_ACCOUNT, ACCESS_ENTITY, ACCESS_ID, ACCESS_LINK, AccountRow, IdRow,
+    access_row_key,
 };
+use crate::state::encoding::{corrupt, decode, encode};
 use crate::state::{RowsExt, StateError, after, end_of};
 
 /// Maximum size in bytes of the rows that are read for a page, whether they are on it or not. Those
@@ -212,4 +214,21 @@ pub(crate) fn list(rows: &impl Rows, request: &ListEntities) -> Result<EntityPag
     }
 
     Ok(EntityPage { entities: found, next: last.filter(|_| is_truncated) })
+}
+
+/// A user, group, role, managed policy or provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EntityRow {
+    /// The canonical id of its account.
+    pub(crate) owner: UserId,
+    /// Its `groups` are empty here, because groups can be renamed.
+    pub(crate) entity: Entity,
+    pub(crate) group_ids: Vec<String>,
+    /// The highest number that a version of the policy ever had.
+    pub(crate) last_version: u32,
+    /// Whether an IAM user or role has created or changed it, and so may be able to act as it.
+    pub(crate) is_changed_by_member: bool,
+    /// Whether it is a user or role that got its ARN at feature level 5 or later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_new_arn: bool,
 }

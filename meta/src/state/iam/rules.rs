@@ -10,7 +10,7 @@ use wire::om::{
 
 use super::rows::refuse;
 use crate::state::StateError;
-use crate::state::schema::EntityRow;
+use crate::state::iam::rows::EntityRow;
 
 const PATH_BYTES_MAX: usize = 512;
 const DESCRIPTION_BYTES_MAX: usize = 1000;

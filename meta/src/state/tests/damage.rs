@@ -13,10 +13,13 @@ use wire::om::{Rejection, VersionName};
 
 use super::model::{self, key_name};
 use super::versions::{ModelHarness, Op};
-use crate::state::schema::{
-    HOLDER, KEY, NULL_VERSION, VERSION, VersionRow, holder_row_key, key_row_key, versions_prefix,
+use crate::state::objects::schema::{
+    KEY, NULL_VERSION, REFCOUNT, VERSION, VersionRow, key_row_key, refcount_row_key,
+    versions_prefix,
 };
-use crate::state::{Reply, RowsExt, StateError, damage, end_of, version};
+use crate::state::objects::version;
+use crate::state::recovery::damage;
+use crate::state::{Reply, RowsExt, StateError, end_of};
 
 fn op() -> impl Strategy<Value = Op> {
     let version = proptest::option::of(0u8..6);
@@ -52,7 +55,7 @@ fn readable_versions(harness: &ModelHarness) -> (Vec<VersionName>, Vec<(Table, V
     let (mut names, mut rows) = (Vec::new(), vec![(KEY, row_key.clone()), (NULL_VERSION, row_key)]);
     if let Ok(Some(row)) = version::current(&view, bucket, &key) {
         names.push(row.head.name());
-        rows.push((HOLDER, holder_row_key(row.rest.write_id, (bucket, &key))));
+        rows.push((REFCOUNT, refcount_row_key(row.rest.write_id, (bucket, &key))));
     }
 
     let prefix = versions_prefix(bucket, key.as_bytes());
@@ -61,7 +64,7 @@ fn readable_versions(harness: &ModelHarness) -> (Vec<VersionName>, Vec<(Table, V
         names.push(row.name());
         rows.push((VERSION, row_key.to_vec()));
         if let VersionRow::Object(row) = row {
-            rows.push((HOLDER, holder_row_key(row.rest.write_id, (bucket, &key))));
+            rows.push((REFCOUNT, refcount_row_key(row.rest.write_id, (bucket, &key))));
         }
         Ok(ControlFlow::Continue(()))
     })

@@ -15,6 +15,7 @@ use wire::ids::{
     BucketId, ContainerId, LeaseId, LoanId, LocalId, SessionId, VersionId, VersionOrder, WriteId,
 };
 use wire::limits::PART_BYTES_MIN;
+use wire::message_pack;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     AbortUpload, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
@@ -24,21 +25,45 @@ use wire::om::{
     SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, VersionName,
     WriteCondition, WriteContext,
 };
-use wire::version_id::VersionIdKey;
-
-use wire::message_pack;
 use wire::operator::{
     CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, LifecycleCounts,
     PauseLifecycle, Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
 };
+use wire::version_id::VersionIdKey;
 
 use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, user,
 };
 use crate::inspect;
 use crate::state::RowsExt;
-use crate::state::command::{self, Command};
-use crate::state::schema::{self, Data, KeyRow, TABLES, Work, WorkRow, encode};
+use crate::state::blocks::deletion::{BeginHandover, FinishHandover};
+use crate::state::blocks::lease::{AddLease, DropLeases, EndLeases, RetireContainer};
+use crate::state::blocks::loan::{ExpireLoans, TakeLoan};
+use crate::state::blocks::orphan::FreeOrphans;
+use crate::state::blocks::schema::{
+    Data, LAYOUT, LEASE, LayoutItem, LeaseRow, PartLayout, layout_row_key,
+};
+use crate::state::buckets::bucket::{self, InitDefaults};
+use crate::state::buckets::schema::{BUCKET, USED_ELSEWHERE, UsageRow};
+use crate::state::cluster::schema::{HISTORY, META, WORK, Work, WorkRow, work_row_key};
+use crate::state::cluster::session::{EndSession, OpenSession};
+use crate::state::command::Command;
+use crate::state::credentials::access::{PutUser, RetainAccessKeys, SetRootKey};
+use crate::state::credentials::encryption_key::SetEncryptionKey;
+use crate::state::credentials::schema::RootKeyRow;
+use crate::state::encoding::encode;
+use crate::state::objects::lifecycle::{MoveVersions, NoteLifecycle, VersionMove};
+use crate::state::objects::multipart::ExpireUploads;
+use crate::state::objects::schema::{
+    FORMER_NAMES, KEY, KeyRow, LAST_TAGS, LastTagsRow, LifecycleRow, SearchPlace, VersionsAbove,
+    key_row_key,
+};
+use crate::state::recovery::damage::{DamagedPast, DamagedVersions, DropDamagedKey};
+use crate::state::recovery::restored::{NoteReconciliation, NoteSalvage};
+use crate::state::recovery::schema::ReconciliationRow;
+use crate::state::schema::TABLES;
+use crate::state::tests::{self, groups, iam, journal, snapshots};
+use crate::state::work::WorkOff;
 
 const SESSION: SessionId = SessionId(1);
 
@@ -133,7 +158,7 @@ fn commands() -> Vec<Command> {
         Some(Encryption { holder, sealed: ByteBuf::from(vec![6; 5]) });
 
     vec![
-        command::OpenSession { nonce: [9; 16], gateway: "g1:9002".parse().ok() }.into(),
+        OpenSession { nonce: [9; 16], gateway: "g1:9002".parse().ok() }.into(),
         lease(),
         CreateBucket {
             context: context(1),
@@ -144,7 +169,7 @@ fn commands() -> Vec<Command> {
             options: Default::default(),
         }
         .into(),
-        command::TakeLoan { context: context(2), lease: LeaseId(4), count: 20 }.into(),
+        TakeLoan { context: context(2), lease: LeaseId(4), count: 20 }.into(),
         commit.into(),
         commit_key(context(4), bucket.clone(), "long", long).into(),
         copy.into(),
@@ -186,22 +211,18 @@ fn commands() -> Vec<Command> {
             staged: None,
         }
         .into(),
-        command::ExpireLoans { loans: vec![(ContainerId(7), LocalId(1))], taken_before_ms: 5 }
+        ExpireLoans { loans: vec![(ContainerId(7), LocalId(1))], taken_before_ms: 5 }.into(),
+        ExpireUploads { rows: vec![ByteBuf::from(13u64.to_be_bytes())], completed_before_ms: 5 }
             .into(),
-        command::ExpireUploads {
-            rows: vec![ByteBuf::from(13u64.to_be_bytes())],
-            completed_before_ms: 5,
-        }
-        .into(),
-        command::BeginHandover {
+        BeginHandover {
             freed_before_ms: u64::MAX,
             count_max: 240,
             skip: Vec::new(),
             freed_until_index: 9,
         }
         .into(),
-        command::FinishHandover { batch: 77, ..Default::default() }.into(),
-        command::WorkOff { row_key: ByteBuf::from(schema::work_row_key(0, 1, 2)) }.into(),
+        FinishHandover { batch: 77, ..Default::default() }.into(),
+        WorkOff { row_key: ByteBuf::from(work_row_key(0, 1, 2)) }.into(),
         DeleteBucket { context: context(20), bucket: bucket.clone(), may_delete_snapshots: false }
             .into(),
         PutBucketConfig {
@@ -286,9 +307,9 @@ fn commands() -> Vec<Command> {
         }
         .into(),
         encrypted.into(),
-        command::MoveVersions {
+        MoveVersions {
             bucket: versioned,
-            moves: vec![command::VersionMove {
+            moves: vec![VersionMove {
                 key: key("none"),
                 version: Some(VersionName::Null),
                 condition: WriteCondition::IfNoncurrent {
@@ -299,14 +320,14 @@ fn commands() -> Vec<Command> {
             }],
         }
         .into(),
-        command::SetEncryptionKey {
+        SetEncryptionKey {
             key: "reports".into(),
             change: EncryptionKeyChange::Create,
             sealed: ByteBuf::from(vec![1, 2, 3]),
             owner: None,
         }
         .into(),
-        command::PutUser {
+        PutUser {
             user: user("root"),
             access_key: "AK".into(),
             nonce: [4; 12],
@@ -314,11 +335,11 @@ fn commands() -> Vec<Command> {
             origin: KeyOrigin::Api,
         }
         .into(),
-        command::RetainAccessKeys { access_keys: vec!["AK".into()] }.into(),
-        command::EndLeases { leases: vec![LeaseId(5)] }.into(),
-        command::DropLeases { leases: vec![LeaseId(5)] }.into(),
-        command::EndSession { session: SessionId(500) }.into(),
-        command::InitDefaults { replication: Replication::One }.into(),
+        RetainAccessKeys { access_keys: vec!["AK".into()] }.into(),
+        EndLeases { leases: vec![LeaseId(5)] }.into(),
+        DropLeases { leases: vec![LeaseId(5)] }.into(),
+        EndSession { session: SessionId(500) }.into(),
+        InitDefaults { replication: Replication::One }.into(),
         SetDefaultReplication { bucket: None, replication: Some(Replication::Three) }.into(),
         CreateVolume { name: name("hive"), owner: UserId("alice".into()), quota }.into(),
         SetVolume { name: name("hive"), owner: Some(UserId("bob".into())), quota: None }.into(),
@@ -348,8 +369,8 @@ fn commands() -> Vec<Command> {
         .into(),
         DeleteNamespaceBucket { volume: name("hive"), name: name("none") }.into(),
         DeleteVolume { name: name("none") }.into(),
-        command::RetireContainer { container: ContainerId(1234) }.into(),
-        command::DropDamagedKey {
+        RetireContainer { container: ContainerId(1234) }.into(),
+        DropDamagedKey {
             bucket: name("none"),
             key: key("a/key"),
             seen_index: 77,
@@ -358,14 +379,14 @@ fn commands() -> Vec<Command> {
             release: vec![block_id(7, 1)],
             layouts: vec![upload],
             skip: vec![block_id(7, 2)],
-            versions: command::DamagedVersions {
+            versions: DamagedVersions {
                 lost: vec![VersionOrder { time_ms: 1, index: 2, ordinal: 3 }],
-                usage: Some(schema::UsageRow { keys: -1, bytes: -300, ..Default::default() }),
+                usage: Some(UsageRow { keys: -1, bytes: -300, ..Default::default() }),
                 resets_null: true,
                 null: Some(VersionOrder { time_ms: 1, index: 2, ordinal: 3 }),
                 counts: vec![(upload, 2)],
                 deleted: None,
-                past: Some(command::DamagedPast {
+                past: Some(DamagedPast {
                     lost: vec![wire::ids::SnapshotId(9)],
                     counts: vec![(upload, 1)],
                 }),
@@ -373,15 +394,15 @@ fn commands() -> Vec<Command> {
         }
         .into(),
         PauseLifecycle { is_paused: true }.into(),
-        command::NoteLifecycle {
-            progress: schema::LifecycleRow {
+        NoteLifecycle {
+            progress: LifecycleRow {
                 bucket: Some(name("bucket")),
                 place: Some((
                     BucketId(3),
-                    schema::SearchPlace {
+                    SearchPlace {
                         table: 1,
                         from: ByteBuf::from(vec![1, 2]),
-                        above: Some(schema::VersionsAbove {
+                        above: Some(VersionsAbove {
                             prefix: ByteBuf::from(vec![1]),
                             modified_ms: Some(9),
                             noncurrent: 2,
@@ -399,17 +420,13 @@ fn commands() -> Vec<Command> {
         .into(),
         wire::operator::ConfirmTime {}.into(),
         wire::om::NoteKeyUse { uses: Vec::new() }.into(),
-        command::FreeOrphans {
-            container: ContainerId(8),
-            blocks: vec![LocalId(300)],
-            leases: Vec::new(),
-        }
-        .into(),
+        FreeOrphans { container: ContainerId(8), blocks: vec![LocalId(300)], leases: Vec::new() }
+            .into(),
         wire::reconcile::ConfirmRestore {}.into(),
-        command::NoteSalvage { leases: vec![LeaseId(5)] }.into(),
+        NoteSalvage { leases: vec![LeaseId(5)] }.into(),
     ]
     .into_iter()
-    .chain(super::iam::commands("bucket"))
+    .chain(iam::commands("bucket"))
     .collect()
 }
 
@@ -419,7 +436,7 @@ fn all_commands() -> Vec<Command> {
     commands().into_iter().for_each(|command| drop(core.apply(command)));
     let pass =
         wire::reconcile::ReconciliationPass { containers: 4, freed: 1, ..Default::default() };
-    let progress = schema::ReconciliationRow {
+    let progress = ReconciliationRow {
         running: Some((ContainerId(4), pass)),
         last: None,
         is_requested: true,
@@ -429,7 +446,7 @@ fn all_commands() -> Vec<Command> {
     let (account, user) = ("root".to_owned(), Some("app".to_owned()));
     let limit = wire::om::RateLimit { account, user, requests: Some(10), bytes: None };
     let last = vec![
-        command::NoteReconciliation { progress }.into(),
+        NoteReconciliation { progress }.into(),
         wire::reconcile::OpenStore {}.into(),
         wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() }.into(),
         wire::om::StageBlocks {
@@ -443,7 +460,7 @@ fn all_commands() -> Vec<Command> {
         .into(),
         wire::om::PutRateLimits([("AIDA".to_owned(), Some(limit))].into()).into(),
         wire::om::NoteAlerts([("phone x".to_owned(), Some("it is full".to_owned()))].into()).into(),
-        command::SetEncryptionKey {
+        SetEncryptionKey {
             key: "owned".into(),
             change: EncryptionKeyChange::Create,
             sealed: ByteBuf::from(vec![1, 2, 3]),
@@ -452,26 +469,26 @@ fn all_commands() -> Vec<Command> {
         .into(),
         wire::om::PutJoinTokens([("a".to_owned(), Some(7)), ("b".to_owned(), None)].into()).into(),
     ];
-    let of_journal = super::journal::apply_samples(&mut core);
+    let of_journal = journal::apply_samples(&mut core);
     let last = [last, of_replicas(&core)].concat();
     last.iter().for_each(|command| drop(core.apply(command.clone())));
-    let of_snapshots = super::snapshots::apply_samples(&mut core);
+    let of_snapshots = snapshots::apply_samples(&mut core);
 
     let former = vec!["0123456789abcdef".into()];
-    let row = schema::RootKeyRow { access_key: "AK".into(), generation: 7, former };
-    let root_key = command::SetRootKey { replaces: Some(0), row, key: None }.into();
+    let row = RootKeyRow { access_key: "AK".into(), generation: 7, former };
+    let root_key = SetRootKey { replaces: Some(0), row, key: None }.into();
     [commands(), of_journal, last, of_snapshots, vec![root_key]].concat()
 }
 
 /// Returns [`all_commands`], and those of a store with several OM groups.
 fn commands_with_groups() -> Vec<Command> {
-    [all_commands(), super::groups::commands()].concat()
+    [all_commands(), groups::commands()].concat()
 }
 
 /// Returns commands with the fields that only replicas have.
 fn of_replicas(core: &TestState) -> Vec<Command> {
     let view = core.view();
-    let (bucket, row) = crate::state::bucket::row_by_id(&view, BucketId(3)).unwrap().unwrap();
+    let (bucket, row) = bucket::row_by_id(&view, BucketId(3)).unwrap().unwrap();
     let info = row.info(bucket.name, view.current().unwrap());
     let bucket = info.reference(Default::default());
 
@@ -483,10 +500,10 @@ fn of_replicas(core: &TestState) -> Vec<Command> {
     let keys = vec![(commit.key.clone(), WriteCondition::None)];
     let delete =
         DeleteKeys { context: context(94), bucket, keys, versions: vec![None], modified_ms };
-    let above = Some(schema::VersionsAbove { noncurrent: 2, recent: 1, ..Default::default() });
-    let place = Some((BucketId(3), schema::SearchPlace { above, ..Default::default() }));
-    let progress = schema::LifecycleRow { place, ..Default::default() };
-    vec![commit.into(), delete.into(), command::NoteLifecycle { progress }.into()]
+    let above = Some(VersionsAbove { noncurrent: 2, recent: 1, ..Default::default() });
+    let place = Some((BucketId(3), SearchPlace { above, ..Default::default() }));
+    let progress = LifecycleRow { place, ..Default::default() };
+    vec![commit.into(), delete.into(), NoteLifecycle { progress }.into()]
 }
 
 #[test]
@@ -517,8 +534,8 @@ fn the_time_of_a_rename_is_read_back() {
 fn lease() -> Command {
     let mut other = TestState::new();
     other.add_lease(4, 7, 1000);
-    let value = other.view().get(schema::LEASE, &LeaseId(4).to_be_bytes()).unwrap().unwrap();
-    let row: schema::LeaseRow = message_pack::decode(&value).unwrap();
+    let value = other.view().get(LEASE, &LeaseId(4).to_be_bytes()).unwrap().unwrap();
+    let row: LeaseRow = message_pack::decode(&value).unwrap();
 
     let lease = wire::scm::Lease {
         id: LeaseId(4),
@@ -528,7 +545,7 @@ fn lease() -> Command {
         count: row.count,
         pipeline: row.pipeline,
     };
-    command::AddLease { lease }.into()
+    AddLease { lease }.into()
 }
 
 /// Adds rows that the commands above do not leave behind.
@@ -544,17 +561,15 @@ fn further_rows(core: &mut TestState) {
     core.store.write(|batch| {
         for (ordinal, work) in works.into_iter().enumerate() {
             let row = WorkRow { queued_ms: 1_000_000, work };
-            batch
-                .put(schema::WORK, &schema::work_row_key(0, 1000, ordinal as u32), &encode(&row))
-                .unwrap();
+            batch.put(WORK, &work_row_key(0, 1000, ordinal as u32), &encode(&row)).unwrap();
         }
 
-        let inline_key = schema::key_row_key(BucketId(3), b"inline");
-        let row_key = schema::key_row_key(BucketId(3), b"a/key");
+        let inline_key = key_row_key(BucketId(3), b"inline");
+        let row_key = key_row_key(BucketId(3), b"a/key");
         let mut row =
-            KeyRow::decode(&row_key, &batch.get(schema::KEY, &row_key).unwrap().unwrap()).unwrap();
+            KeyRow::decode(&row_key, &batch.get(KEY, &row_key).unwrap().unwrap()).unwrap();
         row.rest.data = Data::Inline(ByteBuf::from(vec![7; 5]));
-        batch.put(schema::KEY, &inline_key, &row.encode()).unwrap();
+        batch.put(KEY, &inline_key, &row.encode()).unwrap();
     });
 }
 
@@ -562,28 +577,28 @@ fn samples() -> (String, String) {
     let mut core = TestState::new();
     let mut commands_text = String::new();
     for command in commands_with_groups() {
-        let bytes = command.encode(super::believed(core.now_ms));
+        let bytes = command.encode(tests::believed(core.now_ms));
         let shown = inspect::command(&bytes).unwrap();
         writeln!(commands_text, "{} = {shown:?}", hex::encode(&bytes)).unwrap();
     }
     all_commands().into_iter().for_each(|command| drop(core.apply(command)));
     // Consensus writes these rows.
     let leader = [&b"l"[..], &7_u64.to_be_bytes()].concat();
-    core.store.write(|batch| batch.put(schema::HISTORY, &leader, &300_u64.to_le_bytes())).unwrap();
+    core.store.write(|batch| batch.put(HISTORY, &leader, &300_u64.to_le_bytes())).unwrap();
 
     let write_id = WriteId { session: SESSION, sequence: 91 };
-    let part = schema::LayoutItem::Part(schema::PartLayout { write_id, bytes: 9000, entries: 9 });
-    let row_key = schema::layout_row_key(WriteId { sequence: 92, ..write_id }, 0);
-    core.store.write(|batch| batch.put(schema::LAYOUT, &row_key, &encode(&[part]))).unwrap();
+    let part = LayoutItem::Part(PartLayout { write_id, bytes: 9000, entries: 9 });
+    let row_key = layout_row_key(WriteId { sequence: 92, ..write_id }, 0);
+    core.store.write(|batch| batch.put(LAYOUT, &row_key, &encode(&[part]))).unwrap();
 
     let present = ByteBuf::from("renamed");
     let former = encode(&[ByteBuf::from(row_key.to_vec())]);
-    core.store.write(|batch| batch.put(schema::FORMER_NAMES, &present, &former)).unwrap();
-    let last = schema::LastTagsRow { present, tags: vec![("class".into(), "secret".into())] };
-    core.store.write(|batch| batch.put(schema::LAST_TAGS, &row_key, &encode(&last))).unwrap();
+    core.store.write(|batch| batch.put(FORMER_NAMES, &present, &former)).unwrap();
+    let last = LastTagsRow { present, tags: vec![("class".into(), "secret".into())] };
+    core.store.write(|batch| batch.put(LAST_TAGS, &row_key, &encode(&last))).unwrap();
 
-    let tables = [schema::META, schema::BUCKET, schema::USED_ELSEWHERE];
-    let of_groups = super::groups::samples().map(|core| tables_text(&core, &tables));
+    let tables = [META, BUCKET, USED_ELSEWHERE];
+    let of_groups = groups::samples().map(|core| tables_text(&core, &tables));
     (rows_text(core) + &of_groups.concat(), commands_text)
 }
 

@@ -19,14 +19,19 @@ use super::journal::set_target;
 use super::snapshots::name;
 use super::staging::Gateway;
 use super::{TestState, bucket_ref, invariants, user};
-use crate::state::bucket::s3_volume;
-use crate::state::command::{
-    Command, CopySharedRow, CreateReserved, Creation, EndReservations, FinishCopy, GiveUpName,
-    InitDefaults, NoteOmGroup, NoteUsedElsewhere, Refuse,
+use crate::state::buckets::bucket::{self, InitDefaults, s3_volume};
+use crate::state::buckets::cross_group;
+use crate::state::buckets::schema::VOLUME;
+use crate::state::buckets::usage::volume_usage_key;
+use crate::state::cluster::schema::{META, META_SETTINGS_VERSION};
+use crate::state::command::Command;
+use crate::state::groups::directory::{
+    self, CreateReserved, Creation, EndReservations, GiveUpName, Refuse,
 };
-use crate::state::schema::{META, META_SETTINGS_VERSION, VOLUME};
-use crate::state::usage::volume_usage_key;
-use crate::state::{Reply, RowsExt, bucket, directory, groups, shared, subscription};
+use crate::state::groups::membership::{NoteOmGroup, NoteUsedElsewhere};
+use crate::state::groups::replicated_settings::{self, CopySharedRow, FinishCopy};
+use crate::state::journal::subscription;
+use crate::state::{Reply, RowsExt};
 
 const FIRST: OmGroupId = OmGroupId::FIRST;
 const ONE: OmGroupId = OmGroupId(1);
@@ -95,7 +100,7 @@ impl TestState {
     }
 
     fn record(&self, id: OmGroupId) -> OmGroupRecord {
-        groups::list(&self.view()).unwrap()[&id].clone()
+        cross_group::list(&self.view()).unwrap()[&id].clone()
     }
 
     fn id_of(&self, bucket: &str) -> Option<BucketId> {
@@ -137,9 +142,9 @@ impl GroupPair {
     /// Returns a command for each shared row that differs.
     fn differences(&self, state: StoreState) -> Vec<Command> {
         let mut copies = Vec::new();
-        for kind in shared::SETTINGS {
+        for kind in replicated_settings::SETTINGS {
             let [theirs, ours] = [&self.first, &self.further]
-                .map(|core| shared::page(&core.view(), kind, &[]).unwrap().rows);
+                .map(|core| replicated_settings::page(&core.view(), kind, &[]).unwrap().rows);
             let row_keys = theirs.keys().chain(ours.keys().filter(|it| !theirs.contains_key(*it)));
             for row_key in row_keys.filter(|it| theirs.get(*it) != ours.get(*it)).cloned() {
                 let value = theirs.get(&row_key).cloned();
@@ -162,8 +167,9 @@ impl GroupPair {
     /// Returns whether the directory is right, and checks that the hashes say the same.
     fn agree(&self) -> bool {
         let [theirs, ours] = [self.first.view(), self.further.view()].map(|view| {
-            let page = shared::page(&view, SharedRowKind::Directory(ONE), &[]).unwrap();
-            (page, groups::directory_hash(&view, ONE).unwrap())
+            let page =
+                replicated_settings::page(&view, SharedRowKind::Directory(ONE), &[]).unwrap();
+            (page, cross_group::directory_hash(&view, ONE).unwrap())
         });
         assert_eq!(theirs.0 == ours.0, theirs.1 == ours.1);
         theirs == ours

@@ -11,11 +11,16 @@ use wire::om::{
 
 use super::model::Workload;
 use super::{TestState, commit_key, user};
-use crate::state::command::{Command, EditEntities, EditReview, PutUser, SetRootKey};
-use crate::state::iam::{admin, names, principal, rows};
-use crate::state::schema::{ACCESS, EntityRow, FOOTPRINT, FootprintRow, RootKeyRow, encode};
-use crate::state::usage::{self, account_usage_key};
-use crate::state::{Reply, RowsExt, access};
+use crate::state::buckets::schema::{FootprintRow, METADATA_USAGE};
+use crate::state::buckets::usage::{self, account_usage_key};
+use crate::state::command::Command;
+use crate::state::credentials::access::{self, PutUser, SetRootKey};
+use crate::state::credentials::schema::{ACCESS, RootKeyRow};
+use crate::state::encoding::encode;
+use crate::state::iam::entity::{EditEntities, EditReview};
+use crate::state::iam::rows::{self, EntityRow};
+use crate::state::iam::{admin, names, principal};
+use crate::state::{Reply, RowsExt};
 
 fn edit_account(account: &str, edits: Vec<AccountEdit>) -> Command {
     let (account, authority) = (UserId(account.to_owned()), Authority::default());
@@ -272,7 +277,9 @@ fn the_change_of_a_user_reads_neither_its_groups_nor_their_policies() {
 fn an_account_without_entities_has_no_footprint() {
     let mut core = team();
     let row_key = account_usage_key(&UserId("team".into()));
-    assert!(core.view().row::<FootprintRow>(FOOTPRINT, &row_key).unwrap().unwrap().bytes > 5000);
+    assert!(
+        core.view().row::<FootprintRow>(METADATA_USAGE, &row_key).unwrap().unwrap().bytes > 5000
+    );
 
     let purge = |kind, name| change(kind, name, vec![Edit::Purge]);
     let changes = vec![
@@ -283,7 +290,7 @@ fn an_account_without_entities_has_no_footprint() {
         purge(EntityKind::Policy, "p"),
     ];
     assert_eq!(core.apply(edit_entities(2, changes)), Reply::Entity(None));
-    assert_eq!(core.view().seek(FOOTPRINT, &[], None).unwrap(), None);
+    assert_eq!(core.view().seek(METADATA_USAGE, &[], None).unwrap(), None);
 }
 
 #[test]

@@ -11,23 +11,30 @@ use wire::ids::{BlockId, BucketId, LocalId, SnapshotId, VersionOrder, WriteId};
 use wire::names::KeyName;
 use wire::om::{HAS_SNAPSHOTS, SnapshotKind, SnapshotSchedule, VersionName};
 
-use crate::state::layout;
-use crate::state::lease;
-use crate::state::listing;
-use crate::state::loan::first_of;
-use crate::state::multipart::runs_contain;
-use crate::state::schema::{
-    BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
-    BucketRow, DELETED, Data, DeletedRow, DocumentRow, FOOTPRINT, FORMER_NAMES, FootprintRow,
-    HOLDER, KEY, KeyRow, LAST_TAGS, LOAN, LastTagsRow, LoanRow, NULL_VERSION, PART, PAST, PartRow,
-    SCHEDULE, SESSION, SESSION_NONCE, SHARED_WRITE, SNAPSHOT, SNAPSHOT_COUNT, STAGED, SWEEP,
-    SessionRow, SnapshotRow, StagedRow, SweepRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION,
-    VOLUME, VersionRow, VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key,
-    holder_of_row_key, snapshot_of_row_key, version_order_of,
+use crate::state::blocks::loan::first_of;
+use crate::state::blocks::schema::{
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, Data, DeletedRow, LAYOUT, LOAN,
+    LoanRow, STAGED, StagedRow,
 };
-use crate::state::upload_usage::upload_usage_key;
-use crate::state::usage::{account_quota, account_usage_key, bucket_usage_key, volume_usage_key};
-use crate::state::{RowsExt, bucket, end_of, holder, past, snapshot};
+use crate::state::blocks::{layout, lease};
+use crate::state::buckets::schema::{
+    BUCKET, BUCKET_CONFIG, BUCKET_ID, BucketRow, DocumentRow, FootprintRow, METADATA_USAGE,
+    PREIMAGE, SCHEDULE, SNAPSHOT, SNAPSHOT_COUNT, SWEEP, SnapshotRow, SweepRow, USAGE, UsageRow,
+    VOLUME, VolumeRow, bucket_of_row_key, document_row_key, snapshot_of_row_key,
+};
+use crate::state::buckets::upload_usage::upload_usage_key;
+use crate::state::buckets::usage::{
+    account_quota, account_usage_key, bucket_usage_key, volume_usage_key,
+};
+use crate::state::buckets::{bucket, snapshot};
+use crate::state::cluster::schema::{SESSION, SESSION_NONCE, SessionRow, WORK, Work, WorkRow};
+use crate::state::objects::multipart::runs_contain;
+use crate::state::objects::schema::{
+    FORMER_NAMES, KEY, KeyRow, LAST_TAGS, LastTagsRow, NULL_VERSION, PART, PartRow, REFCOUNT,
+    SHARED_WRITE, UPLOAD, UploadRow, VERSION, VersionRow, refcount_of_row_key, version_order_of,
+};
+use crate::state::objects::{listing, preimage, refcount};
+use crate::state::{RowsExt, end_of};
 
 fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Vec<u8>, T)> {
     view.rows(table, &[], None, usize::MAX).unwrap()
@@ -84,9 +91,9 @@ fn bucket_at(row_key: &[u8]) -> BucketId {
 /// The rows of `past`, with bucket, key and snapshot.
 fn saved_rows(view: &ReadView) -> Vec<((BucketId, KeyName), SnapshotId, Option<KeyRow>)> {
     let mut rows = Vec::new();
-    view.scan(PAST, &[], None, &mut |row_key, value| {
-        let name = (bucket_at(row_key), past::key_of(row_key).unwrap());
-        rows.push((name, snapshot_of_row_key(row_key), past::decode(row_key, value).unwrap()));
+    view.scan(PREIMAGE, &[], None, &mut |row_key, value| {
+        let name = (bucket_at(row_key), preimage::key_of(row_key).unwrap());
+        rows.push((name, snapshot_of_row_key(row_key), preimage::decode(row_key, value).unwrap()));
         std::ops::ControlFlow::Continue(())
     })
     .unwrap();
@@ -96,7 +103,7 @@ fn saved_rows(view: &ReadView) -> Vec<((BucketId, KeyName), SnapshotId, Option<K
 /// Like [`objects`], and the saved ones under the bucket id that they have in `holder`.
 fn objects_and_saved(view: &ReadView) -> Vec<((BucketId, KeyName), KeyRow)> {
     let saved = saved_rows(view).into_iter();
-    let saved = saved.filter_map(|((id, key), _, row)| Some(((holder::saved(id), key), row?)));
+    let saved = saved.filter_map(|((id, key), _, row)| Some(((refcount::saved(id), key), row?)));
     saved.chain(objects(view)).collect()
 }
 
@@ -189,17 +196,17 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
 /// Returns where the rows that are left of a write's layout begin.
 fn first_byte(view: &ReadView, write_id: WriteId) -> u64 {
     let prefix = write_id.to_row_key();
-    let first = view.seek(crate::state::schema::LAYOUT, &prefix, Some(&end_of(&prefix))).unwrap();
+    let first = view.seek(LAYOUT, &prefix, Some(&end_of(&prefix))).unwrap();
     first.map_or(0, |(row_key, _)| layout::first_byte_of(&row_key))
 }
 
 /// The numbers of versions with the data of a write, by their bucket and key.
-type HolderCounts = BTreeMap<WriteId, BTreeMap<(BucketId, KeyName), u64>>;
+type RefCounts = BTreeMap<WriteId, BTreeMap<(BucketId, KeyName), u64>>;
 
-fn holder_rows(view: &ReadView) -> HolderCounts {
-    let mut counts = HolderCounts::new();
-    for (row_key, count) in all::<u64>(view, HOLDER) {
-        let (write_id, bucket, key) = holder_of_row_key(&row_key).unwrap();
+fn holder_rows(view: &ReadView) -> RefCounts {
+    let mut counts = RefCounts::new();
+    for (row_key, count) in all::<u64>(view, REFCOUNT) {
+        let (write_id, bucket, key) = refcount_of_row_key(&row_key).unwrap();
         counts.entry(write_id).or_default().insert((bucket, key), count);
     }
     counts
@@ -207,7 +214,7 @@ fn holder_rows(view: &ReadView) -> HolderCounts {
 
 /// Checks that each write with several versions is counted, in exactly one table.
 fn check_counts(view: &ReadView) {
-    let mut actual = HolderCounts::new();
+    let mut actual = RefCounts::new();
     for (name, row) in objects_and_saved(view) {
         *actual.entry(row.rest.write_id).or_default().entry(name).or_default() += 1;
     }
@@ -220,7 +227,10 @@ fn check_counts(view: &ReadView) {
         assert_eq!(versions.unwrap().into_values().collect::<Vec<_>>(), [count]);
     }
     for (write_id, counts) in actual {
-        assert!(counts.keys().all(|(id, _)| !holder::bucket_of(*id).1), "a saved row has a count");
+        assert!(
+            counts.keys().all(|(id, _)| !refcount::bucket_of(*id).1),
+            "a saved row has a count"
+        );
         assert_eq!(counts.into_values().sum::<u64>(), 1, "{write_id} is shared without a count");
     }
 }
@@ -365,7 +375,7 @@ fn check_snapshots(view: &ReadView) {
     }
     let mut former_names = BTreeSet::new();
     for (row_key, row) in all::<LastTagsRow>(view, LAST_TAGS) {
-        assert!(view.contains(HOLDER, &row_key).unwrap(), "last tags go with their saved rows");
+        assert!(view.contains(REFCOUNT, &row_key).unwrap(), "last tags go with their saved rows");
         if row.present != row_key {
             former_names.insert((row.present.into_vec(), row_key));
         }
@@ -510,7 +520,7 @@ fn check_names(view: &ReadView) {
 
 pub(super) fn check_usage(view: &ReadView) {
     let (mut of_accounts, mut of_holders) = (0, 0);
-    for (row_key, row) in all::<FootprintRow>(view, FOOTPRINT) {
+    for (row_key, row) in all::<FootprintRow>(view, METADATA_USAGE) {
         *if row_key[0] == b'a' { &mut of_accounts } else { &mut of_holders } += row.bytes;
     }
     assert_eq!(of_accounts, of_holders, "the footprints of accounts are sums");
@@ -537,7 +547,7 @@ pub(super) fn check_usage(view: &ReadView) {
     let sizes: BTreeMap<_, _> =
         held.map(|((id, _), row)| ((id, row.rest.write_id), row.head.size)).collect();
     for (&(id, write_id), size) in &sizes {
-        let (bucket, _) = holder::bucket_of(id);
+        let (bucket, _) = refcount::bucket_of(id);
         if !sizes.contains_key(&(bucket, write_id))
             && view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap()
         {
@@ -546,7 +556,7 @@ pub(super) fn check_usage(view: &ReadView) {
     }
     for ((bucket, _), snapshot, object) in saved_rows(view) {
         if object.is_some()
-            && past::is_counted(view, snapshot).unwrap()
+            && preimage::is_counted(view, snapshot).unwrap()
             && view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap()
         {
             expected.entry(bucket_usage_key(bucket)).or_default().saved_objects += 1;

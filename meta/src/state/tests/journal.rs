@@ -16,12 +16,16 @@ use wire::om::{
 use wire::version_id::VersionIdKey;
 
 use super::{TestState, block_id, bucket_ref, commit_key, entry_of, user};
-use crate::state::command::{
-    self, Command, JournalAction, KeepWatch, LimitJournal, SetTarget, TrimWatch,
-};
-use crate::state::schema::{CHANGE, FAILURE, JOURNAL, SUBSCRIPTION};
-use crate::state::subscription::{self, StoredSubscription};
-use crate::state::{Reply, RowsExt, bucket, journal, usage, version};
+use crate::state::blocks::loan::TakeLoan;
+use crate::state::buckets::{bucket, usage};
+use crate::state::command::Command;
+use crate::state::iam::account;
+use crate::state::journal::changes::{self, JournalAction, KeepWatch, LimitJournal, TrimWatch};
+use crate::state::journal::schema::{CHANGE, FAILURE, JOURNAL, SUBSCRIPTION};
+use crate::state::journal::subscription::{self, SetTarget, StoredSubscription};
+use crate::state::objects::replication::{self, StatusUse};
+use crate::state::objects::version;
+use crate::state::{Reply, RowsExt};
 use crate::workers::journal_quota;
 
 pub(super) fn set_target(name: &str, kind: TargetKind) -> SetTarget {
@@ -252,8 +256,7 @@ impl Fixture {
     fn set_quota(&mut self, bytes: u64) {
         let quota = AccountQuota { bytes: Some(bytes), buckets: None };
         let edits = [AccountEdit::Create("owner".to_owned()), AccountEdit::SetQuota(quota)];
-        let is_new =
-            crate::state::iam::account::existing(&self.core.view(), &user("root").id).is_err();
+        let is_new = account::existing(&self.core.view(), &user("root").id).is_err();
         let edits = edits[usize::from(!is_new)..].to_vec();
         let (account, (authority, actor)) = (user("root").id, Default::default());
         assert_eq!(
@@ -282,7 +285,7 @@ impl Fixture {
 
     fn changes(&self) -> Vec<String> {
         let changes =
-            journal::changes(&self.core.view(), self.id, 0, u64::MAX, usize::MAX).unwrap();
+            changes::changes(&self.core.view(), self.id, 0, u64::MAX, usize::MAX).unwrap();
         changes.iter().map(|(_, it)| format!("{:?} {}", it.event, it.key.as_str())).collect()
     }
 
@@ -357,14 +360,9 @@ fn a_rule_removes_no_version_that_is_pending_or_has_failed() {
     let expire = |fixture: &mut Fixture| {
         let view = fixture.core.view();
         let bucket = bucket::by_id(&view, fixture.id).unwrap().unwrap();
-        let status = subscription::replication_status(
-            &view,
-            &bucket,
-            &key,
-            &old,
-            subscription::StatusUse::Display,
-        )
-        .unwrap();
+        let status =
+            replication::replication_status(&view, &bucket, &key, &old, StatusUse::Display)
+                .unwrap();
         let condition = WriteCondition::IfNoncurrent { judged: old.judged(), newer: 0 };
         let version =
             DeletedVersion { name: old.head.name(), bypasses_governance: false, judged_ms: None };
@@ -411,7 +409,7 @@ fn the_largest_deletion_fits_into_a_command_with_a_full_journal() {
     fixture.subscribe(&NOTIFICATION, 1);
     fixture.core.add_lease(1, 1, 1000);
     let context = fixture.context();
-    fixture.core.apply(command::TakeLoan { context, lease: wire::ids::LeaseId(1), count: 256 });
+    fixture.core.apply(TakeLoan { context, lease: wire::ids::LeaseId(1), count: 256 });
 
     // No reply is acknowledged until the deletion, which then drops as many as it may.
     let names: Vec<_> = (0..DELETE_KEYS_PER_COMMAND as u64).collect();
@@ -431,7 +429,7 @@ fn the_largest_deletion_fits_into_a_command_with_a_full_journal() {
 fn a_cursor_from_before_a_watch_ended_or_a_restore_is_a_gap() {
     let mut fixture = Fixture::of(TestState::new());
     let id = fixture.id;
-    let journal = |fixture: &Fixture| journal::existing(&fixture.core.view(), id).unwrap();
+    let journal = |fixture: &Fixture| changes::existing(&fixture.core.view(), id).unwrap();
     fixture.core.apply(KeepWatch { bucket: id, changes_max: 9 });
     fixture.put("a");
     let cursor = journal(&fixture).next;
@@ -459,8 +457,8 @@ fn a_restore_restarts_a_journal_whose_rules_are_gone() {
 
     let now_ms = fixture.core.now_ms + 1;
     fixture.core.store.write(|batch| subscription::restart_all(batch, now_ms)).unwrap();
-    let journal = journal::existing(&fixture.core.view(), fixture.id).unwrap();
-    assert!(journal.next >= journal::first_sequence(now_ms));
+    let journal = changes::existing(&fixture.core.view(), fixture.id).unwrap();
+    assert!(journal.next >= changes::first_sequence(now_ms));
     assert_eq!(fixture.subscription("hook").row.state.dropped, 1);
 }
 
@@ -491,7 +489,7 @@ fn a_quota_takes_history_first_then_failures_and_then_changes_that_wait() {
     fixture.advance("hook", 0, (0..100).map(|number| failure(&long, number)).collect());
     let state = |fixture: &Fixture| {
         let state = fixture.subscription("hook").row.state;
-        let journal = journal::existing(&fixture.core.view(), fixture.id).unwrap();
+        let journal = changes::existing(&fixture.core.view(), fixture.id).unwrap();
         (state.failures, state.dropped, subscription::missing_count(&state, &journal))
     };
 

@@ -9,10 +9,14 @@ use wire::names::KeyName;
 
 use super::{TestState, invariants};
 use crate::state::RowsExt;
-use crate::state::schema::{
-    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, Data, HOLDER, KEY, KeyRow, LAYOUT, LayoutItem,
-    SHARED_WRITE, VERSION, VersionRow, WORK, Work, WorkRow, block_ref_row_key, encode,
-    holder_of_row_key, key_row_key, version_row_key,
+use crate::state::blocks::schema::{
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, Data, LAYOUT, LayoutItem, block_ref_row_key,
+};
+use crate::state::cluster::schema::{WORK, Work, WorkRow};
+use crate::state::encoding::encode;
+use crate::state::objects::schema::{
+    KEY, KeyRow, REFCOUNT, SHARED_WRITE, VERSION, VersionRow, key_row_key, refcount_of_row_key,
+    version_row_key,
 };
 
 type Path = (BucketId, KeyName);
@@ -27,16 +31,16 @@ pub(super) fn convert(core: &mut TestState) {
         // Each further key that shares a write gets a write of its own, with the same blocks.
         let mut own_writes: BTreeMap<(WriteId, Path), WriteId> = BTreeMap::new();
         let mut previous = None;
-        let holders = view.rows::<u64>(HOLDER, &[], None, usize::MAX).unwrap();
+        let holders = view.rows::<u64>(REFCOUNT, &[], None, usize::MAX).unwrap();
         for (sequence, (row_key, count)) in (1..).zip(holders) {
-            let (shared, bucket, key) = holder_of_row_key(&row_key).unwrap();
+            let (shared, bucket, key) = refcount_of_row_key(&row_key).unwrap();
             if matches!(data[&shared], Data::Layout { .. }) {
                 continue;
             }
             let is_first = previous.replace(shared) != Some(shared);
             let own = if is_first { shared } else { WriteId { session: SessionId(0), sequence } };
 
-            batch.delete(HOLDER, &row_key).unwrap();
+            batch.delete(REFCOUNT, &row_key).unwrap();
             if count > 1 {
                 batch.put(SHARED_WRITE, &own.to_row_key(), &encode(&count)).unwrap();
             }

@@ -14,9 +14,12 @@ use wire::version_id::VersionIdKey;
 
 use super::{TestState, bucket_ref, commit_key, user};
 use crate::state::Reply;
-use crate::state::command::MoveVersions;
-use crate::state::lifecycle::{LifecycleAction, LifecycleSearch, LifecycleTarget};
-use crate::state::schema::{KeyRow, SearchPlace};
+use crate::state::buckets::bucket;
+use crate::state::objects::lifecycle::{
+    LifecycleAction, LifecycleSearch, LifecycleTarget, MoveVersions,
+};
+use crate::state::objects::schema::{KeyRow, SearchPlace};
+use crate::state::objects::version;
 
 /// A versioned bucket, and a clock that goes on by one for each command.
 struct TestBucket {
@@ -123,12 +126,8 @@ impl TestBucket {
 
     fn object(&self, key: &str, version: Option<VersionName>) -> KeyRow {
         let (view, key) = (self.core.view(), KeyName::new(key).unwrap());
-        let bucket = crate::state::bucket::resolve(
-            &view,
-            crate::state::bucket::s3_volume(),
-            bucket_ref("bucket", 0).name,
-        );
-        crate::state::version::object(&view, &bucket.unwrap().0, &key, version).unwrap().1
+        let bucket = bucket::resolve(&view, bucket::s3_volume(), bucket_ref("bucket", 0).name);
+        version::object(&view, &bucket.unwrap().0, &key, version).unwrap().1
     }
 
     /// Searches in pages of so many rows.
@@ -340,12 +339,8 @@ fn a_version_that_became_the_newest_is_kept() {
 
     // A client deletes the newer version before the command comes.
     let VersionName::Id(order) = *name else { panic!("it has an id") };
-    let newer = crate::state::version::current(
-        &fixture.core.view(),
-        BucketId(fixture.bucket),
-        &found[0].key,
-    )
-    .unwrap();
+    let newer =
+        version::current(&fixture.core.view(), BucketId(fixture.bucket), &found[0].key).unwrap();
     let newer = newer.unwrap().head.name();
     fixture.delete("k", WriteCondition::None, Some(newer)).unwrap();
     let refused = fixture.delete("k", condition.clone(), Some(VersionName::Id(order)));

@@ -10,7 +10,9 @@ use wire::om::{
 };
 
 use super::{TestState, bucket_ref, commit_key, user};
-use crate::state::{Reply, listing};
+use crate::state::Reply;
+use crate::state::objects::listing;
+use crate::state::objects::schema::{KEY, key_row_key};
 
 /// Creates a bucket with these keys, which have no bytes, and these uploads.
 fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (TestState, BucketRef) {
@@ -201,10 +203,7 @@ fn a_listing_costs_what_it_returns() {
     let keys: BTreeSet<String> =
         (0..2000).map(|at| format!("deep/{at:04}")).chain(["z".to_owned()]).collect();
     let (mut core, bucket) = filled(&keys, &[]);
-    core.store.corrupt_row(
-        crate::state::schema::KEY,
-        &crate::state::schema::key_row_key(bucket.id, b"deep/1000"),
-    );
+    core.store.corrupt_row(KEY, &key_row_key(bucket.id, b"deep/1000"));
 
     let request = ListKeys {
         bucket: bucket.clone(),

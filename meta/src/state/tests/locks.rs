@@ -32,14 +32,27 @@ use super::model::{self, KEYS, key_name};
 use super::staging::Gateway;
 use super::versions::{self, ModelHarness, Op};
 use super::{groups, invariants, user};
-use crate::state::bucket::{row_by_id, s3_volume};
-use crate::state::command::{self, Command};
-use crate::state::loan;
-use crate::state::schema::{
-    BLOCK, BlockRow, BlockState, Data, KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, bucket_row_key,
-    encode, key_row_key, pair,
-};
-use crate::state::{Reply, RowsExt, damage, version};
+use crate::state::blocks::lease::EndLeases;
+use crate::state::blocks::loan;
+use crate::state::blocks::orphan::FreeOrphans;
+use crate::state::blocks::schema::{BLOCK, BlockRow, BlockState, Data};
+use crate::state::buckets::bucket::{InitDefaults, row_by_id, s3_volume};
+use crate::state::buckets::schema::bucket_row_key;
+use crate::state::command::Command;
+use crate::state::credentials::access::{PutUser, RetainAccessKeys, SetRootKey};
+use crate::state::credentials::encryption_key::SetEncryptionKey;
+use crate::state::credentials::schema::RootKeyRow;
+use crate::state::encoding::{encode, pair};
+use crate::state::groups::directory::GiveUpName;
+use crate::state::groups::replicated_settings::CopySharedRow;
+use crate::state::objects::lifecycle::{MoveVersions, NoteLifecycle, VersionMove};
+use crate::state::objects::multipart::ExpireUploads;
+use crate::state::objects::schema::{KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, key_row_key};
+use crate::state::objects::version;
+use crate::state::recovery::damage;
+use crate::state::recovery::restored::{self, NoteReconciliation, NoteSalvage};
+use crate::state::tests::{TestState, iam, journal};
+use crate::state::{Reply, RowsExt};
 
 #[derive(Debug, Clone)]
 enum Attack {
@@ -66,13 +79,12 @@ fn attack() -> impl Strategy<Value = Attack> {
 /// Returns commands that delete the bucket, expire something, or write rows that locks depend on.
 /// None of them may change a version of a bucket that has any.
 fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
-    let to_same_class =
-        |((key, name), row): ((KeyName, VersionName), KeyRow)| command::VersionMove {
-            key,
-            version: Some(name),
-            condition: WriteCondition::None,
-            class: row.head.storage_class,
-        };
+    let to_same_class = |((key, name), row): ((KeyName, VersionName), KeyRow)| VersionMove {
+        key,
+        version: Some(name),
+        condition: WriteCondition::None,
+        class: row.head.storage_class,
+    };
     let moves = objects(harness).into_iter().map(to_same_class).collect();
 
     let workload = &mut harness.workload;
@@ -80,7 +92,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
     let link = BucketName::new("link").unwrap();
     let by_link = BucketRef { name: link.clone(), ..bucket.clone() };
     let mut context = || workload.context(workload.session(false));
-    let of_journals = super::journal::commands(context(), bucket.clone());
+    let of_journals = journal::commands(context(), bucket.clone());
     let kind = ConfigKind::from_static("tagging");
     let quota = Quota { bytes: Some(1 << 50), count: None };
     let root = || UserId("root".into());
@@ -117,15 +129,15 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         .into(),
         DeleteBucketConfig { context: context(), bucket: bucket.clone(), kind }.into(),
         SetBucketQuota { volume: s3_volume(), name: bucket.name.clone(), quota }.into(),
-        command::MoveVersions { bucket: bucket.clone(), moves }.into(),
+        MoveVersions { bucket: bucket.clone(), moves }.into(),
         SetDefaultReplication { bucket: Some(bucket.name), replication: Some(Replication::One) }
             .into(),
         DeleteVolume { name: s3_volume() }.into(),
         SetVolume { name: s3_volume(), owner: Some(root()), quota: Some(quota) }.into(),
         CreateVolume { name: s3_volume(), owner: root(), quota }.into(),
-        command::InitDefaults { replication: Replication::One }.into(),
-        command::EndLeases { leases: vec![LeaseId(2)] }.into(),
-        command::PutUser {
+        InitDefaults { replication: Replication::One }.into(),
+        EndLeases { leases: vec![LeaseId(2)] }.into(),
+        PutUser {
             user: user("root"),
             access_key: "AK".into(),
             nonce: [0; 12],
@@ -133,11 +145,11 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
             origin: KeyOrigin::Configuration,
         }
         .into(),
-        command::NoteLifecycle { progress: Default::default() }.into(),
-        command::NoteReconciliation { progress: Default::default() }.into(),
+        NoteLifecycle { progress: Default::default() }.into(),
+        NoteReconciliation { progress: Default::default() }.into(),
         PauseLifecycle { is_paused: true }.into(),
         free_known_blocks(harness).into(),
-        command::NoteSalvage { leases: Vec::new() }.into(),
+        NoteSalvage { leases: Vec::new() }.into(),
         wire::reconcile::OpenStore {}.into(),
         wire::reconcile::HoldDeletion { doubt: String::new() }.into(),
         wire::om::PutRateLimits(Default::default()).into(),
@@ -145,42 +157,34 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         wire::om::PutJoinTokens(Default::default()).into(),
         wire::reconcile::ConfirmRestore {}.into(),
         wire::operator::ConfirmTime {}.into(),
-        command::SetEncryptionKey {
+        SetEncryptionKey {
             key: "k".into(),
             change: EncryptionKeyChange::Create,
             sealed: ByteBuf::from([1]),
             owner: None,
         }
         .into(),
-        command::RetainAccessKeys { access_keys: Vec::new() }.into(),
-        command::SetRootKey {
+        RetainAccessKeys { access_keys: Vec::new() }.into(),
+        SetRootKey {
             replaces: None,
-            row: crate::state::schema::RootKeyRow {
-                access_key: "AK".into(),
-                generation: 1,
-                former: Vec::new(),
-            },
+            row: RootKeyRow { access_key: "AK".into(), generation: 1, former: Vec::new() },
             key: None,
         }
         .into(),
-        command::ExpireUploads {
-            rows: completed_uploads(harness),
-            completed_before_ms: UnixMs::MAX,
-        }
-        .into(),
+        ExpireUploads { rows: completed_uploads(harness), completed_before_ms: UnixMs::MAX }.into(),
     ]
     .into_iter()
-    .chain(super::iam::commands(harness.workload.bucket.name.as_str()))
+    .chain(iam::commands(harness.workload.bucket.name.as_str()))
     .chain(of_journals)
     .collect()
 }
 
 /// Returns the command that calls all blocks with a row in the first container orphans.
-fn free_known_blocks(harness: &ModelHarness) -> command::FreeOrphans {
+fn free_known_blocks(harness: &ModelHarness) -> FreeOrphans {
     let view = harness.workload.core.view();
     let rows = view.rows::<BlockRow>(BLOCK, &pair(1, 0), Some(&pair(2, 0)), 200).unwrap();
     let blocks = rows.iter().map(|(row_key, _)| loan::first_of(row_key).1).collect();
-    command::FreeOrphans { container: ContainerId(1), blocks, leases: Vec::new() }
+    FreeOrphans { container: ContainerId(1), blocks, leases: Vec::new() }
 }
 
 fn completed_uploads(harness: &ModelHarness) -> Vec<ByteBuf> {
@@ -281,7 +285,7 @@ fn objects(harness: &ModelHarness) -> Objects {
     objects_of(&harness.workload.core)
 }
 
-fn objects_of(core: &super::TestState) -> Objects {
+fn objects_of(core: &TestState) -> Objects {
     let objects = invariants::objects(&core.view()).into_iter();
     objects.map(|((_, key), row)| ((key, row.head.name()), row)).collect()
 }
@@ -343,8 +347,8 @@ fn attack_with_groups() -> Vec<u8> {
     let aimed = [
         CorrectDirectory { entry: newer, exists: true, era_floor: 0 }.into(),
         CorrectDirectory { entry: own.clone(), exists: false, era_floor: 0 }.into(),
-        command::GiveUpName { entry: own }.into(),
-        command::CopySharedRow { state: Default::default(), kind, row_key, value: None }.into(),
+        GiveUpName { entry: own }.into(),
+        CopySharedRow { state: Default::default(), kind, row_key, value: None }.into(),
     ];
 
     let attack = |command: Command| {
@@ -529,15 +533,15 @@ fn a_recovered_bucket_with_locks_deletes_no_version_until_the_confirmation() {
     let name = objects(&harness)[0].1.head.name();
 
     let workload = &mut harness.workload;
-    workload.core.apply(command::InitDefaults { replication: Replication::One });
+    workload.core.apply(InitDefaults { replication: Replication::One });
     let restoration = consensus::Restoration { floor: 1 << 40, ..Default::default() };
-    workload.core.store.write(|batch| crate::state::restored::begin(batch, restoration)).unwrap();
+    workload.core.store.write(|batch| restored::begin(batch, restoration)).unwrap();
     let view = workload.core.store.view();
     consensus::StateMachine::recovered(&mut workload.core.state, &view).unwrap();
     drop(view);
     let (session, mut sequence) = (workload.core.open_session(77), 0);
     let (core, mut bucket) = (&mut workload.core, workload.bucket.clone());
-    let mut delete = |core: &mut super::TestState| loop {
+    let mut delete = |core: &mut TestState| loop {
         sequence += 1;
         let context = wire::om::WriteContext { session, sequence, acknowledged: 0 };
         let version =

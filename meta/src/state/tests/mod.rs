@@ -36,10 +36,17 @@ use wire::om::{
 use wire::scm::Lease;
 use wire::upgrade::FeatureLevel;
 
-use crate::state::command::{self, Command, Floors, Stamp};
-use crate::state::schema::{BLOCK, TABLES, work_row_key};
-use crate::state::time::Cutoff;
-use crate::state::{OmState, Reply, work};
+use crate::state::blocks::deletion::{BeginHandover, FinishHandover};
+use crate::state::blocks::lease::AddLease;
+use crate::state::blocks::loan::TakeLoan;
+use crate::state::blocks::schema::BLOCK;
+use crate::state::cluster::schema::work_row_key;
+use crate::state::cluster::session::OpenSession;
+use crate::state::cluster::time::{Cutoff, Floors, Stamp};
+use crate::state::command::Command;
+use crate::state::schema::TABLES;
+use crate::state::work::{self, WorkOff};
+use crate::state::{OmState, Reply};
 
 /// Returns a stamp that raises the floor to its time.
 pub(crate) fn believed(wall_ms: u64) -> Stamp {
@@ -125,7 +132,7 @@ impl TestState {
         let mut steps = 0;
         let grace = Cutoff::before(if after_grace { u64::MAX } else { 0 });
         while let Some(row_key) = work::next_due(&self.view(), grace, &|_| false).unwrap() {
-            self.apply(command::WorkOff { row_key: row_key.into() });
+            self.apply(WorkOff { row_key: row_key.into() });
             steps += 1;
             assert!(steps < 10_000, "the queue comes to no end");
         }
@@ -136,7 +143,7 @@ impl TestState {
     pub(crate) fn hand_over(&mut self) -> u32 {
         let mut count = 0;
         loop {
-            let begin = command::BeginHandover {
+            let begin = BeginHandover {
                 freed_before_ms: u64::MAX,
                 count_max: 240,
                 skip: Vec::new(),
@@ -144,7 +151,7 @@ impl TestState {
             };
             let Reply::Handover(Some(handover)) = self.apply(begin) else { return count };
             let Reply::Worked(done) =
-                self.apply(command::FinishHandover { batch: handover.batch, ..Default::default() })
+                self.apply(FinishHandover { batch: handover.batch, ..Default::default() })
             else {
                 panic!("finishing answers a count")
             };
@@ -153,7 +160,7 @@ impl TestState {
     }
 
     pub(crate) fn open_session(&mut self, nonce: u8) -> SessionId {
-        match self.apply(command::OpenSession { nonce: [nonce; 16], gateway: None }) {
+        match self.apply(OpenSession { nonce: [nonce; 16], gateway: None }) {
             Reply::Session(session) => session,
             other => panic!("{other:?}"),
         }
@@ -178,7 +185,7 @@ impl TestState {
             count,
             pipeline,
         };
-        self.apply(command::AddLease { lease });
+        self.apply(AddLease { lease });
     }
 }
 
@@ -202,7 +209,7 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
         authority: Default::default(),
         options: Default::default(),
     });
-    core.apply(command::TakeLoan { context: context(), lease: LeaseId(1), count: 4 });
+    core.apply(TakeLoan { context: context(), lease: LeaseId(1), count: 4 });
     core.apply(commit_key(context(), bucket.clone(), "k", vec![entry_of(block_id(1, 1), 10)]));
 
     // The loan's row is changed before the damaged row, that of the old version's block, is read.

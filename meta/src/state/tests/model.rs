@@ -23,13 +23,22 @@ use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,
     legacy, user,
 };
-use crate::state::bucket::{self, s3_volume};
-use crate::state::command::{self, Command};
-use crate::state::loan::first_of;
-use crate::state::schema::{
-    BLOCK, BLOCK_REF, BlockRow, DELETED, HOLDER, LEASE, LOAN, LeaseRow, SHARED_WRITE, VersionRow,
+use crate::state::blocks::layout;
+use crate::state::blocks::lease::{self, DropLeases, RetireContainer};
+use crate::state::blocks::loan::{ExpireLoans, TakeLoan, first_of};
+use crate::state::blocks::schema::{
+    BLOCK, BLOCK_REF, BlockRow, DELETED, LEASE, LOAN, LeaseRow, LoanRow,
 };
-use crate::state::{Bucket, Reply, RowsExt, lease, version, version_listing};
+use crate::state::buckets::bucket::{self, s3_volume};
+use crate::state::cluster::session::EndSession;
+use crate::state::cluster::time::Cutoff;
+use crate::state::command::Command;
+use crate::state::objects::schema::{
+    PART, PartRow, REFCOUNT, SHARED_WRITE, VersionRow, part_row_key,
+};
+use crate::state::objects::{version, version_listing};
+use crate::state::work::{self, WorkOff};
+use crate::state::{Bucket, Reply, RowsExt, tests};
 
 /// The names of the keys. Some have common prefixes, and some a zero byte, which row keys escape.
 pub(super) const KEYS: [&str; 5] = ["a", "a/b", "a/b\0", "a\0b", "b"];
@@ -260,7 +269,7 @@ impl Workload {
                 let session = self.session(session);
                 let context = self.context(session);
                 let lease = self.lease(count);
-                if let Reply::Lent(lent) = self.run(command::TakeLoan { context, lease, count }) {
+                if let Reply::Lent(lent) = self.run(TakeLoan { context, lease, count }) {
                     self.loans.insert(session, lent.id);
                     let locals = lent.first.0..lent.first.0 + u64::from(lent.count);
                     let ids: Vec<BlockId> = locals
@@ -350,19 +359,15 @@ impl Workload {
             }
             Op::End { session } => {
                 let ended = self.session(session);
-                self.run(command::EndSession { session: ended });
+                self.run(EndSession { session: ended });
                 self.next_nonce += 1;
                 self.sessions[usize::from(session)] = self.core.open_session(self.next_nonce);
             }
             Op::Expire => {
-                let rows = self
-                    .core
-                    .view()
-                    .rows::<crate::state::schema::LoanRow>(LOAN, &[], None, 100)
-                    .unwrap();
+                let rows = self.core.view().rows::<LoanRow>(LOAN, &[], None, 100).unwrap();
                 let loans = rows.iter().map(|(row_key, _)| first_of(row_key)).collect();
                 let taken_before_ms = self.core.now_ms - 20_000;
-                self.run(command::ExpireLoans { loans, taken_before_ms });
+                self.run(ExpireLoans { loans, taken_before_ms });
             }
             Op::Repeat { back } => {
                 let at = self.history.len().checked_sub(1 + usize::from(back));
@@ -387,15 +392,12 @@ impl Workload {
             Op::Work { steps, after_grace } => {
                 for _ in 0..steps {
                     let before = if after_grace { u64::MAX } else { 0 };
-                    let next = crate::state::work::next_due(
-                        &self.core.view(),
-                        crate::state::time::Cutoff::before(before),
-                        &|_| false,
-                    )
-                    .unwrap();
+                    let next =
+                        work::next_due(&self.core.view(), Cutoff::before(before), &|_| false)
+                            .unwrap();
                     let Some(row_key) = next else { return };
                     let before = invariants::queued_in_retired_containers(&self.core.view());
-                    self.core.apply(command::WorkOff { row_key: row_key.into() });
+                    self.core.apply(WorkOff { row_key: row_key.into() });
                     self.gone +=
                         before - invariants::queued_in_retired_containers(&self.core.view());
                 }
@@ -416,7 +418,7 @@ impl Workload {
             }
             Op::Retire { container } => {
                 let container = ContainerId(u64::from(container));
-                let retired = self.run(command::RetireContainer { container });
+                let retired = self.run(RetireContainer { container });
                 let view = self.core.view();
                 assert_eq!(
                     retired == Reply::Worked(1),
@@ -436,7 +438,7 @@ impl Workload {
                     LeaseId(u64::from_be_bytes(*row_key.last_chunk().unwrap()))
                 });
                 let ended: Vec<LeaseId> = ended.collect();
-                self.run(command::DropLeases { leases: ended });
+                self.run(DropLeases { leases: ended });
             }
             op => self.step_multipart(op),
         }
@@ -500,9 +502,8 @@ impl Workload {
                 parts.dedup();
                 let rows = self.core.view();
                 let named = parts.iter().map(|part| {
-                    let row_key = crate::state::schema::part_row_key(upload, u32::from(*part));
-                    let row: Option<crate::state::schema::PartRow> =
-                        rows.row(crate::state::schema::PART, &row_key).unwrap();
+                    let row_key = part_row_key(upload, u32::from(*part));
+                    let row: Option<PartRow> = rows.row(PART, &row_key).unwrap();
                     let etag = row.map_or_else(|| etag_of_size(0), |row| row.etag);
                     CompletedPart { part: u32::from(*part), etag: Some(etag), checksum: None }
                 });
@@ -636,7 +637,7 @@ fn legacy_copies_keep_their_blocks_until_the_last_one_is_deleted() {
         }
         legacy::convert(&mut workload.core);
         let count = |workload: &Workload, table| workload.core.view().count_rows(table).unwrap();
-        assert_eq!([BLOCK_REF, SHARED_WRITE, HOLDER].map(|it| count(&workload, it)), [2, 1, 0]);
+        assert_eq!([BLOCK_REF, SHARED_WRITE, REFCOUNT].map(|it| count(&workload, it)), [2, 1, 0]);
 
         let mut versions = workload.versions();
         versions.rotate_left(first_deleted);
@@ -655,7 +656,7 @@ fn single_blocks(workload: &mut Workload, count: u64) -> Vec<BlockEntry> {
     while (entries.len() as u64) < count {
         let context = workload.context(workload.session(false));
         let lease = LeaseId(1 + entries.len() as u64 % 2);
-        let Reply::Lent(lent) = workload.run(command::TakeLoan { context, lease, count: 1 }) else {
+        let Reply::Lent(lent) = workload.run(TakeLoan { context, lease, count: 1 }) else {
             panic!("a lease is used up")
         };
         let block = block_id(lent.container.0, lent.first.0);
@@ -780,7 +781,7 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
             Some(loan) => loan,
             None => {
                 let context = workload.context(session);
-                let take = command::TakeLoan { context, lease: LeaseId(10), count: 256 };
+                let take = TakeLoan { context, lease: LeaseId(10), count: 256 };
                 let Reply::Lent(loan) = workload.core.apply(take) else {
                     panic!("a lease is used up")
                 };
@@ -813,7 +814,7 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
         expected_size: Some(10_000 * PART_BYTES_MIN),
         modified_ms: None,
     };
-    let bytes = Command::from(complete.clone()).encode(super::believed(0));
+    let bytes = Command::from(complete.clone()).encode(tests::believed(0));
     assert!(bytes.len() <= wire::limits::COMMAND_BYTES_MAX, "{} bytes", bytes.len());
 
     let Reply::Completed(done) = workload.core.apply(complete) else {
@@ -826,8 +827,7 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
         version::current(&workload.core.view(), workload.bucket.id, &key_name(0)).unwrap().unwrap();
     assert_eq!(row.rest.parts.len(), 1);
     let from = 7_777 * PART_BYTES_MIN + 1;
-    let page = crate::state::layout::page(&workload.core.view(), upload, &row.rest.data, from, 256)
-        .unwrap();
+    let page = layout::page(&workload.core.view(), upload, &row.rest.data, from, 256).unwrap();
     let (start, entries) = page.unwrap();
     assert_eq!((start, entries.len()), (from - 1, 256));
 

@@ -6,9 +6,14 @@ use wire::om::{BucketRef, CreateBucket, WriteContext};
 use wire::reconcile::ConfirmRestore;
 
 use super::{TestState, block_id, bucket_ref, commit_key, entry_of, user};
-use crate::state::command::{DropLeases, FreeOrphans, NoteSalvage, RetireContainer, TakeLoan};
-use crate::state::schema::{BLOCK, LOAN, pair};
-use crate::state::{OmState, Reply, orphan};
+use crate::state::blocks::lease::{DropLeases, RetireContainer};
+use crate::state::blocks::loan::{ExpireLoans, TakeLoan};
+use crate::state::blocks::orphan::{self, FreeOrphans};
+use crate::state::blocks::schema::{BLOCK, LOAN};
+use crate::state::cluster::session::EndSession;
+use crate::state::encoding::pair;
+use crate::state::recovery::restored::NoteSalvage;
+use crate::state::{OmState, Reply};
 
 fn context(sequence: u64) -> WriteContext {
     WriteContext { session: SessionId(1), sequence, acknowledged: sequence }
@@ -61,7 +66,7 @@ fn queued_work_and_a_lease_that_is_not_logged_yet_cover_their_ids() {
     assert_eq!(core.apply(unlogged), Reply::Worked(0));
 
     let loans = vec![(ContainerId(1), LocalId(11))];
-    core.apply(crate::state::command::ExpireLoans { loans, taken_before_ms: u64::MAX });
+    core.apply(ExpireLoans { loans, taken_before_ms: u64::MAX });
     assert_eq!(core.apply(candidates(&[11, 12])), Reply::Worked(0));
     core.work_off(false);
     assert_eq!(core.hand_over(), 2);
@@ -97,7 +102,7 @@ fn a_doubt_holds_all_deletion_until_it_is_confirmed() {
     let (mut core, _) = with_loan();
     core.apply(wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() });
     core.apply(DropLeases { leases: vec![LeaseId(1)] });
-    core.apply(crate::state::command::EndSession { session: SessionId(1) });
+    core.apply(EndSession { session: SessionId(1) });
     core.work_off(false);
     assert_eq!((core.apply(candidates(&[5])), core.hand_over()), (Reply::Worked(0), 0));
 

@@ -17,6 +17,7 @@ use wire::ids::{
     BlockId, ContainerId, LeaseId, LoanId, LocalId, SessionId, VersionId, VersionOrder, WriteId,
 };
 use wire::limits::PART_BYTES_MIN;
+use wire::message_pack;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     AbortUpload, Authority, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind,
@@ -26,8 +27,6 @@ use wire::om::{
     SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, UserInfo,
     VersionItem, VersionName, WriteCondition, WriteContext,
 };
-
-use wire::message_pack;
 use wire::operator::{
     CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, ListContainerKeys,
     ListNamespaceBuckets, ListVolumes, Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
@@ -38,12 +37,35 @@ use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,
     user,
 };
-use crate::state::command;
-use crate::state::schema::{self, KeyRow, TABLES};
-use crate::state::{
-    Reply, RowsExt, StateError, bucket, bucket_config, listing, namespace, version,
-    version_listing, volume,
+use crate::state::blocks::lease::{DropLeases, EndLeases, RetireContainer};
+use crate::state::blocks::loan::{ExpireLoans, TakeLoan};
+use crate::state::blocks::schema::{
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, DELETED, Data, DeletedRow, LAYOUT, LEASE, LOAN,
+    LeaseRow, LoanRow, RETIRED, RetiredRow,
 };
+use crate::state::buckets::schema::{
+    BUCKET, BUCKET_CONFIG, BUCKET_ID, BucketRow, DocumentRow, METADATA_USAGE, OWNER, USAGE, VOLUME,
+    VOLUME_OWNER, VolumeRow,
+};
+use crate::state::buckets::{bucket, bucket_config, volume};
+use crate::state::cluster::schema::{
+    META, REQUEST, SESSION, SESSION_NONCE, SessionRow, WORK, Work, WorkRow,
+};
+use crate::state::cluster::session::EndSession;
+use crate::state::credentials::access::{PutUser, RetainAccessKeys};
+use crate::state::credentials::schema::{
+    ACCESS, ACCESS_ENCRYPTION_KEY, ACCESS_USER, AccessKeyRow, EncryptionKeyRow, UserRow,
+};
+use crate::state::namespace::operator;
+use crate::state::objects::multipart::ExpireUploads;
+use crate::state::objects::schema::{
+    KEY, KeyRow, NULL_VERSION, PART, PartRow, REFCOUNT, SHARED_WRITE, UPLOAD, UPLOAD_DONE,
+    UPLOAD_ORDER, UploadDoneRow, UploadRow, VERSION, VersionRow, part_row_key, refcount_of_row_key,
+    version_order_of,
+};
+use crate::state::objects::{listing, version, version_listing};
+use crate::state::schema::TABLES;
+use crate::state::{Reply, RowsExt, StateError};
 
 /// The state that a script acts on.
 struct Script {
@@ -160,7 +182,7 @@ impl Script {
         let name = args.next_pos().ok_or("which session?")?.to_owned();
         if what == "end" {
             let session = *self.sessions.get(&name).ok_or("no such session")?;
-            return Ok(reply_text(&self.core.apply(command::EndSession { session })));
+            return Ok(reply_text(&self.core.apply(EndSession { session })));
         }
         let nonce = name.bytes().next().unwrap_or(0);
         let session = self.core.open_session(nonce);
@@ -182,15 +204,15 @@ impl Script {
             "end-lease" | "drop-lease" => {
                 let lease = LeaseId(args.next_pos().ok_or("which lease?")?.parse()?);
                 match what {
-                    "end-lease" => self.core.apply(command::EndLeases { leases: vec![lease] }),
-                    _ => self.core.apply(command::DropLeases { leases: vec![lease] }),
+                    "end-lease" => self.core.apply(EndLeases { leases: vec![lease] }),
+                    _ => self.core.apply(DropLeases { leases: vec![lease] }),
                 }
             }
             "loan" => {
                 let count = args.next_pos().ok_or("how many ids?")?.parse()?;
                 let lease = LeaseId(args.take_key("lease").map_or(Ok(1), str::parse)?);
                 let context = self.context(args)?;
-                let reply = self.core.apply(command::TakeLoan { context, lease, count });
+                let reply = self.core.apply(TakeLoan { context, lease, count });
                 if let Reply::Lent(lent) = &reply {
                     for local in lent.first.0..lent.first.0 + u64::from(lent.count) {
                         self.lent
@@ -216,7 +238,7 @@ impl Script {
                         blocks_of(block)?.into_iter().map(|block| (block.container, block.local)),
                     );
                 }
-                self.core.apply(command::ExpireLoans { loans, taken_before_ms })
+                self.core.apply(ExpireLoans { loans, taken_before_ms })
             }
         };
 
@@ -276,7 +298,7 @@ impl Script {
 
         let reply = if what == "user" {
             let name = args.next_pos().ok_or("which user?")?;
-            self.core.apply(command::PutUser {
+            self.core.apply(PutUser {
                 user: UserInfo { email: args.take_key("email").map(str::to_owned), ..user(name) },
                 access_key: args.take_key("key").ok_or("which key?")?.to_owned(),
                 nonce: [0; 12],
@@ -288,7 +310,7 @@ impl Script {
             while let Some(access_key) = args.next_pos() {
                 access_keys.push(access_key.to_owned());
             }
-            self.core.apply(command::RetainAccessKeys { access_keys })
+            self.core.apply(RetainAccessKeys { access_keys })
         };
 
         Ok(format!(
@@ -352,9 +374,9 @@ impl Script {
                 };
                 self.core.apply(SetDefaultReplication { bucket, replication })
             }
-            "retire" => self
-                .core
-                .apply(command::RetireContainer { container: ContainerId(target.parse()?) }),
+            "retire" => {
+                self.core.apply(RetireContainer { container: ContainerId(target.parse()?) })
+            }
             _ => {
                 let (volume, name) = name_of(&target)?;
                 let source = args.take_key("link").map(name_of).transpose()?;
@@ -419,7 +441,7 @@ impl Script {
                 let volume = BucketName::new(args.next_pos().ok_or("which volume?")?)?;
                 let request = ListNamespaceBuckets { volume, after: String::new(), max: 100 };
                 for bucket in
-                    namespace::list(&view, &request).map_err(|error| format!("{error:?}"))?
+                    operator::list(&view, &request).map_err(|error| format!("{error:?}"))?
                 {
                     let source = bucket
                         .source
@@ -437,7 +459,7 @@ impl Script {
                 let after = LocalId(args.take_key("after").map_or(Ok(0), str::parse)?);
                 let max = args.take_key("max").map_or(Ok(100), str::parse)?;
                 let page =
-                    namespace::container_keys(&view, &ListContainerKeys { container, after, max })?;
+                    operator::container_keys(&view, &ListContainerKeys { container, after, max })?;
                 for block in page.blocks {
                     let state = if block.is_freed { "freed" } else { "owned" };
                     let (bucket, key) =
@@ -495,7 +517,7 @@ impl Script {
                 let source = match named {
                     None => version::current(&self.core.view(), bucket.id, &from)?,
                     Some(name) => match version::find(&self.core.view(), bucket.id, &from, name)? {
-                        Some((_, schema::VersionRow::Object(row))) => Some(row),
+                        Some((_, VersionRow::Object(row))) => Some(row),
                         _ => None,
                     },
                 };
@@ -709,11 +731,11 @@ impl Script {
         if what == "expire-uploads" {
             let completed_before_ms = args.take_key("before").ok_or("before when?")?.parse()?;
             let mut rows = Vec::new();
-            self.core.view().scan(schema::UPLOAD_DONE, &[], None, &mut |row_key, _| {
+            self.core.view().scan(UPLOAD_DONE, &[], None, &mut |row_key, _| {
                 rows.push(serde_bytes::ByteBuf::from(row_key));
                 std::ops::ControlFlow::Continue(())
             })?;
-            let command = command::ExpireUploads { rows, completed_before_ms };
+            let command = ExpireUploads { rows, completed_before_ms };
             return Ok(reply_text(&self.core.apply(command)));
         }
 
@@ -783,8 +805,8 @@ impl Script {
             let (part, size) =
                 text.split_once(':').map_or((text, None), |(part, size)| (part, Some(size)));
             let part: u32 = part.parse()?;
-            let row = self.core.view().get(schema::PART, &schema::part_row_key(upload, part))?;
-            let row = row.map(|row| message_pack::decode::<schema::PartRow>(&row)).transpose()?;
+            let row = self.core.view().get(PART, &part_row_key(upload, part))?;
+            let row = row.map(|row| message_pack::decode::<PartRow>(&row)).transpose()?;
             let size = match size {
                 Some(size) => size.parse()?,
                 None => row.map_or(0, |row| row.size),
@@ -876,40 +898,35 @@ impl Script {
 /// Whether changes of a table are not printed. The clock and the counters change all the time, and
 /// a stored reply repeats what was just printed.
 fn is_noise(table: usize) -> bool {
-    table == schema::META.index()
-        || table == schema::REQUEST.index()
-        || table == schema::USAGE.index()
-        || table == schema::FOOTPRINT.index()
+    table == META.index()
+        || table == REQUEST.index()
+        || table == USAGE.index()
+        || table == METADATA_USAGE.index()
 }
 
 /// Returns a row key as text, with names as text and numbers as numbers.
 fn row_name((table, row_key): &(usize, Vec<u8>)) -> String {
     let mut name = TABLES[*table].name().to_owned();
     let rest = match TABLES[*table] {
-        schema::VOLUME
-        | schema::BUCKET
-        | schema::OWNER
-        | schema::VOLUME_OWNER
-        | schema::USAGE
-        | schema::ACCESS => {
+        VOLUME | BUCKET | OWNER | VOLUME_OWNER | USAGE | ACCESS => {
             let _ = write!(name, " {}", row_key.escape_ascii());
             return name;
         }
-        schema::KEY | schema::BUCKET_CONFIG => {
+        KEY | BUCKET_CONFIG => {
             let _ = write!(name, " {} {}", number(row_key), row_key[8..].escape_ascii());
             return name;
         }
-        schema::NULL_VERSION => {
+        NULL_VERSION => {
             let _ = write!(name, " {} {}", number(row_key), row_key[8..].escape_ascii());
             return name;
         }
-        schema::HOLDER => {
-            let (write_id, bucket, key) = schema::holder_of_row_key(row_key).unwrap();
+        REFCOUNT => {
+            let (write_id, bucket, key) = refcount_of_row_key(row_key).unwrap();
             return format!("{name} {} {bucket} {key}", short(write_id));
         }
-        schema::VERSION => {
+        VERSION => {
             let key = listing::unescaped(&row_key[8..]).unwrap_or_default();
-            let order = schema::version_order_of(row_key).unwrap_or_default();
+            let order = version_order_of(row_key).unwrap_or_default();
             let _ = write!(
                 name,
                 " {} {} {}.{}",
@@ -920,12 +937,12 @@ fn row_name((table, row_key): &(usize, Vec<u8>)) -> String {
             );
             return name;
         }
-        schema::UPLOAD_ORDER => {
+        UPLOAD_ORDER => {
             let (key, created) = row_key[8..].split_at(row_key.len() - 16);
             let _ = write!(name, " {} {} {}", number(row_key), key.escape_ascii(), number(created));
             return name;
         }
-        schema::WORK => {
+        WORK => {
             let _ = write!(name, " queue {}", row_key[0]);
             &row_key[1..]
         }
@@ -947,33 +964,33 @@ fn blocks_text(entries: &[BlockEntry]) -> String {
     format!("blocks {}", blocks.join(" "))
 }
 
-fn data_text(data: &schema::Data) -> String {
+fn data_text(data: &Data) -> String {
     match data {
-        schema::Data::Blocks(entries) => blocks_text(entries),
+        Data::Blocks(entries) => blocks_text(entries),
         other => format!("{other:?}"),
     }
 }
 
-fn work_text(work: &schema::Work) -> String {
+fn work_text(work: &Work) -> String {
     match work {
-        schema::Work::Layout { write_id } => format!("release the layout of {}", short(*write_id)),
-        schema::Work::Release { write_id, blocks } => {
+        Work::Layout { write_id } => format!("release the layout of {}", short(*write_id)),
+        Work::Release { write_id, blocks } => {
             format!("release {} blocks of {}", blocks.len(), short(*write_id))
         }
-        schema::Work::Free { container, runs } => format!("free {container}: {runs:?}"),
-        schema::Work::Parts { upload, used } => {
+        Work::Free { container, runs } => format!("free {container}: {runs:?}"),
+        Work::Parts { upload, used } => {
             format!("drop the parts of {}, used {used:?}", short(*upload))
         }
-        schema::Work::Uploads { bucket } => format!("drop the uploads of bucket {bucket}"),
-        schema::Work::Session { session } => format!("reclaim session {session}"),
-        schema::Work::ReleaseLayout { write_id, from } => {
+        Work::Uploads { bucket } => format!("drop the uploads of bucket {bucket}"),
+        Work::Session { session } => format!("reclaim session {session}"),
+        Work::ReleaseLayout { write_id, from } => {
             format!("release the layout of {} from {from}", short(*write_id))
         }
-        schema::Work::DropLayout { write_id } => format!("drop the layout of {}", short(*write_id)),
-        schema::Work::Changes { .. }
-        | schema::Work::Failures { .. }
-        | schema::Work::Sweep { .. }
-        | schema::Work::Journal { .. } => format!("{work:?}"),
+        Work::DropLayout { write_id } => format!("drop the layout of {}", short(*write_id)),
+        Work::Changes { .. }
+        | Work::Failures { .. }
+        | Work::Sweep { .. }
+        | Work::Journal { .. } => format!("{work:?}"),
     }
 }
 
@@ -984,7 +1001,7 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
     }
 
     match TABLES[*table] {
-        schema::BUCKET => message_pack::decode::<schema::BucketRow>(value).map_or_else(
+        BUCKET => message_pack::decode::<BucketRow>(value).map_or_else(
             |error| error.to_string(),
             |row| match row.source {
                 None if !row.settings.documents.is_empty() => {
@@ -1004,9 +1021,9 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
                 }
             },
         ),
-        schema::BUCKET_CONFIG => wire::message_pack::decode::<schema::DocumentRow>(value)
+        BUCKET_CONFIG => wire::message_pack::decode::<DocumentRow>(value)
             .map_or_else(|error| error.to_string(), |row| row.document.escape_ascii().to_string()),
-        schema::KEY => KeyRow::decode(row_key, value).map_or_else(
+        KEY => KeyRow::decode(row_key, value).map_or_else(
             |error| error.to_string(),
             |row| {
                 format!(
@@ -1017,21 +1034,21 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
                 )
             },
         ),
-        schema::VERSION => match schema::VersionRow::decode(row_key, value) {
-            Ok(schema::VersionRow::Object(row)) => {
+        VERSION => match VersionRow::decode(row_key, value) {
+            Ok(VersionRow::Object(row)) => {
                 format!("{} bytes, write {}", row.head.size, short(row.rest.write_id))
             }
-            Ok(schema::VersionRow::Marker(_)) => "delete marker".to_owned(),
+            Ok(VersionRow::Marker(_)) => "delete marker".to_owned(),
             Err(error) => error.to_string(),
         },
-        schema::NULL_VERSION => message_pack::decode::<VersionOrder>(value).map_or_else(
+        NULL_VERSION => message_pack::decode::<VersionOrder>(value).map_or_else(
             |error| error.to_string(),
             |order| format!("{}.{}", order.index, order.ordinal),
         ),
-        schema::SHARED_WRITE | schema::HOLDER => of::<u64>(value),
-        schema::LAYOUT => message_pack::decode::<Vec<BlockEntry>>(value)
+        SHARED_WRITE | REFCOUNT => of::<u64>(value),
+        LAYOUT => message_pack::decode::<Vec<BlockEntry>>(value)
             .map_or_else(|error| error.to_string(), |entries| blocks_text(&entries)),
-        schema::UPLOAD => message_pack::decode::<schema::UploadRow>(value).map_or_else(
+        UPLOAD => message_pack::decode::<UploadRow>(value).map_or_else(
             |error| error.to_string(),
             |row| {
                 format!(
@@ -1041,15 +1058,15 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
                 )
             },
         ),
-        schema::UPLOAD_DONE => message_pack::decode::<schema::UploadDoneRow>(value).map_or_else(
+        UPLOAD_DONE => message_pack::decode::<UploadDoneRow>(value).map_or_else(
             |error| error.to_string(),
             |row| format!("{} at {}", short(row.upload), row.completed_ms),
         ),
-        schema::PART => message_pack::decode::<schema::PartRow>(value).map_or_else(
+        PART => message_pack::decode::<PartRow>(value).map_or_else(
             |error| error.to_string(),
             |row| format!("{} bytes in {} blocks", row.size, row.blocks.len()),
         ),
-        schema::BLOCK => message_pack::decode::<schema::BlockRow>(value).map_or_else(
+        BLOCK => message_pack::decode::<BlockRow>(value).map_or_else(
             |error| error.to_string(),
             |row| {
                 let key = row.key.map_or(String::new(), |key| format!(" for {key}"));
@@ -1061,43 +1078,41 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
                 )
             },
         ),
-        schema::BLOCK_REF => message_pack::decode::<schema::BlockRefRow>(value)
+        BLOCK_REF => message_pack::decode::<BlockRefRow>(value)
             .map_or_else(|error| error.to_string(), |row| format!("{} in {}", row.key, row.bucket)),
-        schema::SESSION_NONCE => of::<SessionId>(value),
-        schema::BUCKET_ID => value.escape_ascii().to_string(),
-        schema::VOLUME => message_pack::decode::<schema::VolumeRow>(value).map_or_else(
+        SESSION_NONCE => of::<SessionId>(value),
+        BUCKET_ID => value.escape_ascii().to_string(),
+        VOLUME => message_pack::decode::<VolumeRow>(value).map_or_else(
             |error| error.to_string(),
             |row| format!("of {:?}, {} buckets, {:?}", row.owner.0, row.buckets, row.quota),
         ),
-        schema::ACCESS if row_key.starts_with(schema::ACCESS_USER.as_bytes()) => {
-            of::<schema::UserRow>(value)
+        ACCESS if row_key.starts_with(ACCESS_USER.as_bytes()) => of::<UserRow>(value),
+        ACCESS if row_key.starts_with(ACCESS_ENCRYPTION_KEY.as_bytes()) => {
+            of::<EncryptionKeyRow>(value)
         }
-        schema::ACCESS if row_key.starts_with(schema::ACCESS_ENCRYPTION_KEY.as_bytes()) => {
-            of::<schema::EncryptionKeyRow>(value)
-        }
-        schema::ACCESS => wire::message_pack::decode::<schema::AccessKeyRow>(value).map_or_else(
+        ACCESS => wire::message_pack::decode::<AccessKeyRow>(value).map_or_else(
             |error| error.to_string(),
             |row| format!("of {}, changed at {}", row.user.0, row.access_version),
         ),
-        schema::RETIRED => of::<schema::RetiredRow>(value),
-        schema::SESSION => message_pack::decode::<schema::SessionRow>(value).map_or_else(
+        RETIRED => of::<RetiredRow>(value),
+        SESSION => message_pack::decode::<SessionRow>(value).map_or_else(
             |error| error.to_string(),
             |row| format!("ended: {}, low water {}", row.is_ended, row.low_water),
         ),
-        schema::LEASE => message_pack::decode::<schema::LeaseRow>(value).map_or_else(
+        LEASE => message_pack::decode::<LeaseRow>(value).map_or_else(
             |error| error.to_string(),
             |row| format!("{} of {} used, ended: {}", row.used, row.count, row.is_ended),
         ),
-        schema::LOAN => message_pack::decode::<schema::LoanRow>(value).map_or_else(
+        LOAN => message_pack::decode::<LoanRow>(value).map_or_else(
             |error| error.to_string(),
             |row| {
                 let left: u32 = row.left.iter().map(|bits| bits.count_ones()).sum();
                 format!("loan {} of session {}, {left} of {} left", row.id, row.session, row.count)
             },
         ),
-        schema::DELETED => message_pack::decode::<schema::DeletedRow>(value)
+        DELETED => message_pack::decode::<DeletedRow>(value)
             .map_or_else(|error| error.to_string(), |row| row.block.to_string()),
-        schema::WORK => message_pack::decode::<schema::WorkRow>(value)
+        WORK => message_pack::decode::<WorkRow>(value)
             .map_or_else(|error| error.to_string(), |row| work_text(&row.work)),
         _ => String::new(),
     }

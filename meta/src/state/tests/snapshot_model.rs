@@ -10,8 +10,11 @@ use wire::om::{ChangeSettings, ListItem, Rejection, SettingsChange, SnapshotChan
 use super::snapshots::name;
 use super::staging::{Gateway, key};
 use super::{commit_key, entry_of, listing};
-use crate::state::schema::{KeyRow, SWEEP, SweepRow};
-use crate::state::{Output, Reply, RowsExt, version};
+use crate::state::Output;
+use crate::state::buckets::schema::{SWEEP, SweepRow};
+use crate::state::objects::schema::KeyRow;
+use crate::state::objects::version;
+use crate::state::{Reply, RowsExt};
 
 const SNAPSHOTS: usize = 10;
 /// A key with this many versions loses one, so that the checks stay fast.

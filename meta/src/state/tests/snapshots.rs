@@ -19,17 +19,24 @@ use wire::version_id::VersionIdKey;
 
 use super::staging::{Gateway, key};
 use super::{TestState, commit_key, user};
-use crate::state::bucket::s3_volume;
-use crate::state::command::{self, Command};
-use crate::state::schema::{
-    BLOCK, BLOCK_REF, BlockRow, BucketRow, HOLDER, KEY, KeyRow, PAST, SWEEP, holder_row_key,
-    key_row_key, past_row_key,
+use crate::state::blocks::schema::{BLOCK, BLOCK_REF, BlockRow};
+use crate::state::buckets::bucket::{self, InitDefaults, s3_volume};
+use crate::state::buckets::schema::{BucketRow, PREIMAGE, SWEEP};
+use crate::state::buckets::snapshot;
+use crate::state::cluster::time::Cutoff;
+use crate::state::command::Command;
+use crate::state::journal::changes::KeepWatch;
+use crate::state::objects::lifecycle::{MoveVersions, VersionMove};
+use crate::state::objects::schema::{
+    KEY, KeyRow, REFCOUNT, key_row_key, preimage_row_key, refcount_row_key,
 };
-use crate::state::time::Cutoff;
-use crate::state::{
-    Bucket, Reply, RowsExt, StateError, bucket, damage, holder, past, past_listing, snapshot,
-    version, version_listing, work,
-};
+use crate::state::objects::{preimage, refcount, version, version_listing};
+use crate::state::recovery::{damage, restored};
+use crate::state::snapshots::snapshot_listing;
+use crate::state::snapshots::snapshot_schedule::RunSchedule;
+use crate::state::tests::listing;
+use crate::state::work::{self, WorkOff};
+use crate::state::{Bucket, Reply, RowsExt, StateError};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
@@ -182,7 +189,7 @@ impl Gateway {
         let (rows, mut items, mut most) = (CountedReads::of(&self.core), Vec::new(), 0);
         loop {
             let id = found.snapshots.shown.unwrap();
-            let page = past_listing::list_keys(&rows, &found, id, &request).unwrap();
+            let page = snapshot_listing::list_keys(&rows, &found, id, &request).unwrap();
             assert!(page.items.len() <= max as usize);
             most = most.max(rows.count.take());
             items.extend(page.items);
@@ -190,7 +197,7 @@ impl Gateway {
                 return (items, most);
             }
 
-            let last = items.last().map(|item| super::listing::text(item).1);
+            let last = items.last().map(|item| listing::text(item).1);
             let after = page.skipped_to.or(last).unwrap();
             assert!(after > request.after, "each call advances");
             request.after = after;
@@ -205,12 +212,12 @@ impl Gateway {
         prefix: &str,
         max: u32,
     ) -> (Vec<KeyDifference>, u64) {
-        let ids = [self.id_of(old), new.map_or(past::PRESENT, |new| self.id_of(new))];
+        let ids = [self.id_of(old), new.map_or(preimage::PRESENT, |new| self.id_of(new))];
         let (bucket, to, prefix) = (self.at(old), new.map(name), prefix.to_owned());
         let mut request = DiffSnapshot { bucket, to, prefix, after: String::new(), max };
         let (rows, mut keys) = (CountedReads::of(&self.core), Vec::new());
         loop {
-            let page = past_listing::diff(&rows, self.bucket.id, ids, &request).unwrap();
+            let page = snapshot_listing::diff(&rows, self.bucket.id, ids, &request).unwrap();
             assert!(page.keys.len() <= max as usize);
             keys.extend(page.keys);
             match page.next {
@@ -223,9 +230,7 @@ impl Gateway {
     /// Does one step of queued work. Returns whether there was any.
     pub(super) fn work(&mut self) -> bool {
         let next = work::next_due(&self.core.view(), Cutoff::before(u64::MAX), &|_| false);
-        next.unwrap()
-            .map(|row_key| self.run(command::WorkOff { row_key: row_key.into() }))
-            .is_some()
+        next.unwrap().map(|row_key| self.run(WorkOff { row_key: row_key.into() })).is_some()
     }
 
     pub(super) fn delete_snapshots(&mut self) {
@@ -250,10 +255,7 @@ impl Gateway {
     pub(super) fn pass_days(&mut self, days: u64) -> Vec<u64> {
         for _ in 0..days {
             self.core.now_ms += DAY_MS;
-            self.configure(command::RunSchedule {
-                bucket: self.bucket.id,
-                judged_ms: self.core.now_ms,
-            });
+            self.configure(RunSchedule { bucket: self.bucket.id, judged_ms: self.core.now_ms });
         }
         let all = snapshot::list(&self.core.view(), self.bucket.id).unwrap();
         all.iter().map(|(_, row)| row.info.created_ms / DAY_MS).collect()
@@ -306,7 +308,7 @@ pub(super) fn apply_samples(core: &mut TestState) -> Vec<Command> {
     gateway.change(SnapshotChange::Delete(name("two")));
     gateway.begin_clone("one");
     gateway.change(SnapshotChange::FinishClone(name("one"), name("clone")));
-    gateway.run(command::RunSchedule { bucket: gateway.bucket.id, judged_ms: 5 });
+    gateway.run(RunSchedule { bucket: gateway.bucket.id, judged_ms: 5 });
     let deletion = gateway.deletion_of("clone", true);
     gateway.run(deletion);
     gateway.create_bucket("scheduled", SnapshotSchedule::new(60, 2).ok());
@@ -414,7 +416,7 @@ fn a_listing_passes_over_later_keys_in_bounded_calls() {
     for (delimiter, expected) in [("/", ["a", "m/", "z/"]), ("", ["a", "m/old", "z/old"])] {
         let (items, most) = gateway.list(&gateway.at("old"), ["", delimiter], 1000);
         println!("a call of a listing reads at most {most} rows");
-        assert!(items.iter().map(|item| super::listing::text(item).1).eq(expected), "{items:?}");
+        assert!(items.iter().map(|item| listing::text(item).1).eq(expected), "{items:?}");
         assert!(most <= 6100);
     }
 }
@@ -513,7 +515,7 @@ fn most_rows(is_versioned: bool, is_shared: bool, quarters: usize) -> [u64; 3] {
     let names: Vec<_> = (0..count).map(|at| format!("{at:02}")).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     // A full journal drops a change for each new one.
-    gateway.configure(command::KeepWatch { bucket: gateway.bucket.id, changes_max: 1 });
+    gateway.configure(KeepWatch { bucket: gateway.bucket.id, changes_max: 1 });
 
     let fill = |gateway: &mut Gateway, snapshot| {
         for (at, name) in names.iter().enumerate().rev() {
@@ -543,13 +545,13 @@ fn most_rows(is_versioned: bool, is_shared: bool, quarters: usize) -> [u64; 3] {
     }
 
     fill(&mut gateway, "moved");
-    let moves = names.iter().map(|name| command::VersionMove {
+    let moves = names.iter().map(|name| VersionMove {
         key: key(name),
         version: None,
         condition: WriteCondition::None,
         class: StorageClass::GlacierIr,
     });
-    let moves = command::MoveVersions { bucket: gateway.bucket.clone(), moves: moves.collect() };
+    let moves = MoveVersions { bucket: gateway.bucket.clone(), moves: moves.collect() };
     assert_eq!(gateway.run(moves), Reply::Moved(vec![true; count]));
     let moved = gateway.core.written_rows;
 
@@ -584,10 +586,10 @@ fn a_bucket_is_deleted_with_all_scheduled_snapshots_in_one_command() {
     for _ in 0..count {
         gateway.put("a", 4);
         gateway.core.now_ms += DAY_MS;
-        gateway.run(command::RunSchedule { bucket, judged_ms: 0 });
+        gateway.run(RunSchedule { bucket, judged_ms: 0 });
     }
     assert_eq!(gateway.pass_days(0).len(), count);
-    gateway.configure(command::KeepWatch { bucket, changes_max: 300 });
+    gateway.configure(KeepWatch { bucket, changes_max: 300 });
     // This is the longest journal that a command would drop at once.
     (0..300).for_each(|_| gateway.put("a", 0));
     for at in gateway.open(&gateway.bucket).1.settings.documents.len()..BUCKET_DOCUMENTS_MAX {
@@ -657,8 +659,8 @@ fn no_snapshot_expires_until_a_restore_is_confirmed() {
     gateway.schedule_daily(1);
     gateway.put("a", 1);
     let core = &mut gateway.core;
-    core.apply(command::InitDefaults { replication: wire::block::Replication::One });
-    core.store.write(|batch| crate::state::restored::begin(batch, Default::default())).unwrap();
+    core.apply(InitDefaults { replication: wire::block::Replication::One });
+    core.store.write(|batch| restored::begin(batch, Default::default())).unwrap();
     consensus::StateMachine::recovered(&mut core.state, &core.store.view()).unwrap();
     gateway.run(wire::reconcile::OpenStore {});
 
@@ -743,8 +745,8 @@ fn a_damaged_count_of_saved_rows_is_counted_anew() {
     gateway.take("new");
     gateway.delete("a");
 
-    let row_key = holder_row_key(write_id, (holder::saved(gateway.bucket.id), &key("a")));
-    gateway.delete_damaged(HOLDER, &row_key, "a");
+    let row_key = refcount_row_key(write_id, (refcount::saved(gateway.bucket.id), &key("a")));
+    gateway.delete_damaged(REFCOUNT, &row_key, "a");
     gateway.check();
     gateway.delete_snapshots();
     gateway.check_all_is_freed();
@@ -759,7 +761,11 @@ fn a_damaged_saved_row_takes_the_key_only_from_its_snapshots() {
         gateway.row("a")
     });
 
-    gateway.delete_damaged(PAST, &past_row_key(gateway.bucket.id, b"a", gateway.id_of("old")), "a");
+    gateway.delete_damaged(
+        PREIMAGE,
+        &preimage_row_key(gateway.bucket.id, b"a", gateway.id_of("old")),
+        "a",
+    );
     assert_eq!(gateway.lookup(&gateway.at("old"), "a"), None);
     assert_eq!(gateway.lookup(&gateway.at("new"), "a"), Some(new));
     assert_eq!(gateway.row("a"), present);
@@ -768,7 +774,10 @@ fn a_damaged_saved_row_takes_the_key_only_from_its_snapshots() {
     gateway.delete_snapshots();
     gateway.core.work_off(true);
     assert_eq!(gateway.core.hand_over(), 2);
-    assert_eq!([PAST, SWEEP].map(|table| gateway.core.view().count_rows(table).unwrap()), [0, 0]);
+    assert_eq!(
+        [PREIMAGE, SWEEP].map(|table| gateway.core.view().count_rows(table).unwrap()),
+        [0, 0]
+    );
 }
 
 mod slow {

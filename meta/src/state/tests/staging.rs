@@ -11,8 +11,14 @@ use wire::om::{
 };
 
 use super::{TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, invariants, user};
-use crate::state::schema::{BLOCK, HOLDER, KeyRow, LAYOUT, PAST, STAGED};
-use crate::state::{Reply, RowsExt, command, layout, version};
+use crate::state::blocks::layout;
+use crate::state::blocks::loan::TakeLoan;
+use crate::state::blocks::schema::{BLOCK, LAYOUT, STAGED};
+use crate::state::buckets::schema::PREIMAGE;
+use crate::state::cluster::session::EndSession;
+use crate::state::objects::schema::{KeyRow, REFCOUNT};
+use crate::state::objects::version;
+use crate::state::{Reply, RowsExt};
 
 const BLOCK_BYTES: u64 = 8 << 20;
 
@@ -69,7 +75,7 @@ impl Gateway {
         self.used += count as u64;
         while self.lent < self.used {
             let context = self.context();
-            self.core.apply(command::TakeLoan { context, lease: LeaseId(1), count: LOAN_IDS_MAX });
+            self.core.apply(TakeLoan { context, lease: LeaseId(1), count: LOAN_IDS_MAX });
             self.lent += u64::from(LOAN_IDS_MAX);
         }
         (first..=self.used).map(|local| entry_of(block_id(1, local), BLOCK_BYTES)).collect()
@@ -196,11 +202,11 @@ impl Gateway {
     }
 
     pub(super) fn check_all_is_freed(&mut self) {
-        self.core.apply(command::EndSession { session: self.session });
+        self.core.apply(EndSession { session: self.session });
         self.core.work_off(true);
         self.check();
         assert_eq!(self.gone, self.lent);
-        for table in [BLOCK, LAYOUT, HOLDER, STAGED, PAST] {
+        for table in [BLOCK, LAYOUT, REFCOUNT, STAGED, PREIMAGE] {
             assert_eq!(self.core.view().count_rows(table).unwrap(), 0, "{}", table.name());
         }
     }
@@ -232,7 +238,7 @@ fn a_session_that_ends_before_its_commit_leaves_no_key_and_no_block() {
     let commit = gateway.commit(300);
     let first = entry_of(block_id(1, 1), BLOCK_BYTES);
     let of_staged_block = CommitKey { blocks: vec![first], ..commit.clone() };
-    gateway.core.apply(command::EndSession { session: gateway.session });
+    gateway.core.apply(EndSession { session: gateway.session });
 
     for commit in [commit, of_staged_block] {
         assert_eq!(gateway.core.apply(commit), Reply::Rejected(Rejection::SessionEnded));
@@ -245,7 +251,7 @@ fn a_staged_commit_is_answered_again_after_its_session() {
     let mut gateway = Gateway::new();
     let commit = gateway.commit(300);
     let reply = gateway.core.apply(commit.clone());
-    gateway.core.apply(command::EndSession { session: gateway.session });
+    gateway.core.apply(EndSession { session: gateway.session });
     gateway.core.work_off(true);
 
     assert_eq!(gateway.core.apply(commit), reply);

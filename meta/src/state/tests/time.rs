@@ -6,10 +6,12 @@ use wire::operator::ConfirmTime;
 
 use super::model::{self, Workload};
 use super::{believed, commit_key, invariants};
-use crate::state::command::{BeginHandover, EndSession, FinishHandover, Stamp};
-use crate::state::schema::VersionRow;
-use crate::state::time::Cutoff;
-use crate::state::{Reply, version, work};
+use crate::state::blocks::deletion::{BeginHandover, FinishHandover};
+use crate::state::cluster::session::EndSession;
+use crate::state::cluster::time::{Cutoff, Stamp};
+use crate::state::objects::schema::VersionRow;
+use crate::state::objects::version;
+use crate::state::{Reply, work};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 const FUTURE_MS: u64 = 2_100_000_000_000;

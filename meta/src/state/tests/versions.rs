@@ -23,9 +23,11 @@ use wire::om::{
 
 use super::model::{self, KEYS, Workload, key_name, other_ops};
 use super::{commit_key, commit_part};
+use crate::state::Reply;
+use crate::state::blocks::layout;
 use crate::state::command::Command;
-use crate::state::schema::{KeyRow, VersionRow};
-use crate::state::{Reply, layout, version, version_listing};
+use crate::state::objects::schema::{KeyRow, VersionRow};
+use crate::state::objects::{version, version_listing};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 

@@ -1,0 +1,33 @@
+//! The traits that commands implement.
+//!
+//! Every replica must reach the same state from the same log. [`Apply`] therefore has no access to
+//! clocks, random numbers or configuration: a command carries all the inputs of its decisions.
+//!
+//! A type that implements [`Apply`] is written to the log, so its encoding is a stable format. See
+//! `command` for the rules and for the list of all commands.
+
+use consensus::Priority;
+use wire::om::{OmCall, WriteContext};
+
+use crate::state::{Output, StateError, Txn};
+
+/// What a command does on every replica.
+pub(crate) trait Apply {
+    /// What its proposer gets back.
+    type Output: Output;
+    /// Whether a full disk refuses the command.
+    const PRIORITY: Priority = Priority::Ordinary;
+
+    /// Returns the session and sequence number, if the command has them. Such a command takes
+    /// effect once, however often it is logged.
+    fn context(&self) -> Option<WriteContext> {
+        None
+    }
+
+    /// Changes the rows. After a rejection, the changes are undone.
+    fn apply(self, txn: &mut Txn) -> Result<Self::Output, StateError>;
+}
+
+/// A call that is logged as it arrives and answered with the command's output. It needs no handler
+/// in `calls`.
+pub(crate) trait DirectCall: Apply + OmCall<Reply = <Self as Apply>::Output> {}

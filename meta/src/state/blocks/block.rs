@@ -1,0 +1,161 @@
+//! The `block` table records which blocks are in use. Commands update it in the transaction that
+//! commits or retires a version.
+//!
+//! ```text
+//!   on loan --commit or stage--> owned --release of its write--> freed --> deleted queue
+//!      +-----release, end of the loan--------------------------> freed
+//! ```
+//!
+//! A copy shares the whole write (see `refcount`). A legacy copy is a further owner of each
+//! block, with a row in `block_ref`.
+//!
+//! Invariants:
+//! * `freed` is final: a freed block is never owned or lent again.
+//! * `references` of an owned block is one more than its rows in `block_ref`.
+//! * Every owner's row names the bucket and key for which it was written. Together with `holder`,
+//!   one range of this table shows which keys a lost container affects.
+//!
+//! Not here: when a freed block leaves OM (see `deletion`).
+
+use consensus::{Rows, StoreError};
+use wire::block::BlockEntry;
+use wire::ids::{BlockId, BucketId, VersionId, WriteId};
+use wire::names::KeyName;
+use wire::om::KeyCommitted;
+
+use crate::state::blocks::schema::{
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key,
+};
+use crate::state::encoding::{encode, ordinal_row_key};
+use crate::state::{Bucket, RowsExt, Txn, end_of};
+
+/// Makes a write the owner of blocks that have left their loan.
+pub(crate) fn own(
+    txn: &mut Txn<'_, '_>,
+    entries: &[BlockEntry],
+    owner: WriteId,
+    bucket: &Bucket,
+    key: &KeyName,
+) -> Result<(), StoreError> {
+    let (committed_index, committed_ms) = (txn.index, txn.modified_ms);
+    let order_ms = txn.key_version(bucket).order_ms;
+    for entry in entries {
+        let row = owned_row(entry, owner, bucket.id, key);
+        let row = BlockRow { committed_index, committed_ms, order_ms, ..row };
+        txn.put(BLOCK, &entry.block.to_row_key(), &row)?;
+    }
+    Ok(())
+}
+
+/// Like [`own`], for blocks whose write is not committed yet.
+pub(crate) fn stage(
+    txn: &mut Txn<'_, '_>,
+    entries: &[BlockEntry],
+    owner: WriteId,
+    bucket: BucketId,
+    key: &KeyName,
+) -> Result<(), StoreError> {
+    for entry in entries {
+        txn.put(BLOCK, &entry.block.to_row_key(), &owned_row(entry, owner, bucket, key))?;
+    }
+    Ok(())
+}
+
+fn owned_row(entry: &BlockEntry, owner: WriteId, bucket: BucketId, key: &KeyName) -> BlockRow {
+    BlockRow {
+        state: BlockState::Owned,
+        owner,
+        bucket,
+        references: 1,
+        length: entry.block_length,
+        committed_index: 0,
+        committed_ms: 0,
+        order_ms: None,
+        key: Some(key.clone()),
+    }
+}
+
+/// Whether a block of this length was committed, and has not been handed over for deletion.
+pub(crate) fn exists(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
+    let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
+    Ok(row.is_some_and(|row| row.length == length))
+}
+
+/// Removes an owner of a block. When the last one is removed, the block is freed. Writes two rows.
+pub(crate) fn drop_reference(
+    txn: &mut Txn<'_, '_>,
+    block: BlockId,
+    owner: WriteId,
+) -> Result<(), StoreError> {
+    let row_key = block.to_row_key();
+    let row = txn.row::<BlockRow>(BLOCK, &row_key)?.filter(|row| row.state == BlockState::Owned);
+    let Some(row) = row else {
+        // Only damage or a bug leads here. Continuing keeps the replica running and frees nothing
+        // twice.
+        tracing::error!(%block, "a version names a block that is not owned");
+        return Ok(());
+    };
+
+    if row.references == 1 {
+        txn.put(
+            BLOCK,
+            &row_key,
+            &BlockRow { state: BlockState::Freed, references: 0, key: None, ..row },
+        )?;
+        return queue_freed(txn, block, row.length);
+    }
+
+    let references = row.references - 1;
+    if row.owner != owner {
+        txn.delete(BLOCK_REF, &block_ref_row_key(block, owner))?;
+        return txn.put(BLOCK, &row_key, &BlockRow { references, ..row });
+    }
+
+    // The first owner is removed, so the next one takes its place in the row.
+    let Some((ref_key, BlockRefRow { bucket, key })) =
+        txn.rows::<BlockRefRow>(BLOCK_REF, &row_key, Some(&end_of(&row_key)), 1)?.pop()
+    else {
+        tracing::error!(%block, "a shared block has no second owner");
+        return Ok(());
+    };
+    let next = ref_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
+
+    txn.delete(BLOCK_REF, &ref_key)?;
+    txn.put(BLOCK, &row_key, &BlockRow { references, owner: next, bucket, key: Some(key), ..row })
+}
+
+/// Frees an id that was lent but has no owner. Writes two rows.
+pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), StoreError> {
+    let row = BlockRow {
+        state: BlockState::Freed,
+        owner: WriteId::default(),
+        bucket: BucketId::default(),
+        references: 0,
+        length: 0,
+        committed_index: 0,
+        committed_ms: 0,
+        order_ms: None,
+        key: None,
+    };
+    txn.put(BLOCK, &block.to_row_key(), &row)?;
+    queue_freed(txn, block, 0)
+}
+
+fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId, length: u64) -> Result<(), StoreError> {
+    let row_key = ordinal_row_key(txn.index, txn.next_ordinal());
+    let row = DeletedRow { block, freed_ms: txn.now_ms, length: Some(length) };
+    txn.put_bytes(DELETED, &row_key, &encode(&row))
+}
+
+/// Returns the reply to an earlier commit, if this write owns the block or was its last owner.
+pub(crate) fn earlier_success(
+    rows: &impl Rows,
+    write_id: WriteId,
+    block: BlockId,
+) -> Result<Option<KeyCommitted>, StoreError> {
+    let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
+    Ok(row.filter(|row| row.owner == write_id && row.committed_index > 0).map(|row| {
+        let version = VersionId { index: row.committed_index, ordinal: 0, order_ms: row.order_ms };
+        KeyCommitted { version, modified_ms: row.committed_ms }
+    }))
+}

@@ -1,0 +1,104 @@
+//! Stages the blocks of a body that has too many for one commit.
+//!
+//! ```text
+//!   on loan --StageBlocks--> staged --CommitKey, CommitPart--> part of a key or a part
+//!                              `-----ReleaseBlocks, end of the session--> freed
+//! ```
+//!
+//! Staged blocks have their rows in `block` and `layout` already, so the commit writes only those of
+//! its own blocks. A row in `staged` says that the session still owns them.
+//!
+//! Invariant: the commit has at least one block of its own. Only the row of such a block can prove
+//! that a commit has succeeded.
+//!
+//! Not here: the format of block lists (see `layout`).
+
+use consensus::{Rows, StoreError};
+use wire::ids::{SessionId, WriteId};
+use wire::om::{Rejection, StageBlocks, WriteContext};
+
+use crate::state::apply::{Apply, DirectCall};
+use crate::state::blocks::loan::LoanChanges;
+use crate::state::blocks::schema::{STAGED, StagedRow};
+use crate::state::blocks::{block, deletion, layout};
+use crate::state::{RowsExt, StateError, Txn, end_of};
+
+/// Maximum number of writes that one command releases. Each takes two rows.
+const RELEASED_MAX: usize = 100;
+
+impl Apply for StageBlocks {
+    type Output = ();
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let (session, bytes) = (self.context.session, layout::check_entries(&self.blocks)?);
+        let Some(first) = self.blocks.first() else {
+            return Err(Rejection::Invalid("these blocks cannot be staged".to_owned()).into());
+        };
+        let write_id = self.staged.unwrap_or(self.context.write_id());
+        let before = match self.staged {
+            Some(_) => find(txn, session, write_id)?.ok_or(Rejection::NotOnLoan(first.block))?,
+            None => StagedRow { bucket: self.bucket, bytes: 0, entries: 0 },
+        };
+
+        let mut loans = LoanChanges::default();
+        for entry in &self.blocks {
+            if !loans.take_id(txn, session, entry.block)? {
+                return Err(Rejection::NotOnLoan(entry.block).into());
+            }
+        }
+        loans.store(txn)?;
+
+        let owner = self.upload.unwrap_or(write_id);
+        block::stage(txn, &self.blocks, owner, before.bucket, &self.key)?;
+        layout::append(txn, write_id, before.bytes, &self.blocks)?;
+        let entries = before.entries + self.blocks.len() as u64;
+        let row = StagedRow { bytes: before.bytes + bytes, entries, ..before };
+        Ok(txn.put(STAGED, &write_id.to_row_key(), &row)?)
+    }
+}
+
+impl DirectCall for StageBlocks {}
+
+/// Returns what a session has staged for a write.
+pub(crate) fn find(
+    txn: &Txn<'_, '_>,
+    session: SessionId,
+    write_id: WriteId,
+) -> Result<Option<StagedRow>, StoreError> {
+    if write_id.session != session {
+        return Ok(None);
+    }
+    txn.row(STAGED, &write_id.to_row_key())
+}
+
+/// Frees the staged blocks of a write, unless they were committed or freed before.
+pub(crate) fn release(
+    txn: &mut Txn<'_, '_>,
+    session: SessionId,
+    write_id: WriteId,
+) -> Result<(), StoreError> {
+    if find(txn, session, write_id)?.is_some() {
+        txn.delete(STAGED, &write_id.to_row_key())?;
+        deletion::release_layout(txn, write_id)?;
+    }
+    Ok(())
+}
+
+/// Releases some of the writes that an ended session has staged. Returns whether there were any.
+pub(crate) fn release_some(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<bool, StoreError> {
+    let prefix = session.to_be_bytes();
+    let rows = txn.rows::<StagedRow>(STAGED, &prefix, Some(&end_of(&prefix)), RELEASED_MAX)?;
+    for row_key in rows.iter().filter_map(|(row_key, _)| row_key.first_chunk()) {
+        release(txn, session, WriteId::from_row_key(*row_key))?;
+    }
+    Ok(!rows.is_empty())
+}
+
+/// Returns whether a session still owns the blocks of a write. A damaged row counts as yes.
+pub(crate) fn is_staged(rows: &impl Rows, write_id: WriteId) -> bool {
+    !matches!(rows.get(STAGED, &write_id.to_row_key()), Ok(None))
+}

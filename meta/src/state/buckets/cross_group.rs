@@ -1,0 +1,90 @@
+//! The bookkeeping that changes of buckets and volumes need in a cluster with several OM groups.
+//!
+//! Each group has its own Raft log, so no command can update two groups atomically. Instead, commands
+//! record what other groups need in order to detect a difference: a version of the replicated
+//! settings and a hash of each group's buckets. Quota checks read the usage that other groups have
+//! reported. A cluster that has never changed its groups has none of these rows.
+//!
+//! The commands that manage groups are in `state::groups`.
+
+use std::collections::BTreeMap;
+
+use consensus::{Rows, StoreError};
+use sha2::{Digest, Sha256};
+use wire::ids::OmGroupId;
+use wire::names::VolumeName;
+use wire::om::OmGroupRecord;
+
+use crate::state::buckets::schema::{BucketRow, USED_ELSEWHERE};
+use crate::state::cluster::schema::{
+    META, META_DIRECTORY_HASH, META_GROUPS, META_SETTINGS_VERSION,
+};
+use crate::state::{RowsExt, StateError, Txn};
+
+/// All groups.
+pub(crate) type GroupRecords = BTreeMap<OmGroupId, OmGroupRecord>;
+
+/// The bytes that other groups use of an account or volume. A further group has only their sum,
+/// under group 0.
+pub(crate) type UsedElsewhereRow = BTreeMap<OmGroupId, u64>;
+
+/// Returns all groups. Only group 0 has this list.
+pub(crate) fn list(rows: &impl Rows) -> Result<GroupRecords, StoreError> {
+    let first = OmGroupRecord { is_founded: true, ..OmGroupRecord::default() };
+    Ok(rows.row(META, META_GROUPS)?.unwrap_or_else(|| [(OmGroupId::FIRST, first)].into()))
+}
+
+/// Removes a volume from the group that it is assigned to, if any.
+pub(crate) fn unassign_volume(groups: &mut GroupRecords, volume: &VolumeName) {
+    for group in groups.values_mut() {
+        group.volumes.remove(volume.as_str());
+    }
+}
+
+/// Takes a deleted volume away from its group.
+pub(crate) fn forget_volume(txn: &mut Txn, volume: &VolumeName) -> Result<(), StateError> {
+    let Some(mut groups) = txn.row(META, META_GROUPS)? else { return Ok(()) };
+    unassign_volume(&mut groups, volume);
+    Ok(txn.put(META, META_GROUPS, &groups)?)
+}
+
+/// Makes the other groups copy the shared settings again before their next call.
+pub(crate) fn note_settings_changed(txn: &mut Txn) -> Result<(), StoreError> {
+    if txn.contains(META, META_GROUPS)? {
+        let index = txn.index;
+        txn.put(META, META_SETTINGS_VERSION, &index)?;
+    }
+    Ok(())
+}
+
+/// Returns the hash of the names, ids and owners of a further group's buckets. That group and the
+/// directory have the same one if they agree.
+pub(crate) fn directory_hash(rows: &impl Rows, group: OmGroupId) -> Result<u64, StoreError> {
+    Ok(rows.row(META, &[META_DIRECTORY_HASH, &[group.0]].concat())?.unwrap_or(0))
+}
+
+/// Notes that a row of `bucket` has come or gone.
+pub(crate) fn note_bucket(
+    txn: &mut Txn,
+    row_key: &[u8],
+    row: &BucketRow,
+) -> Result<(), StoreError> {
+    let group = row.id.group();
+    if row.is_operators_link() {
+        return note_settings_changed(txn);
+    }
+    if group.is_first() {
+        return Ok(());
+    }
+
+    let digest =
+        Sha256::digest([&row.id.to_be_bytes(), row_key, &[0], row.owner.id.0.as_bytes()].concat());
+    let own = u64::from_be_bytes(*digest.first_chunk().expect("SHA-256 has 32 bytes"));
+    let hash = directory_hash(txn, group)? ^ own;
+    txn.put(META, &[META_DIRECTORY_HASH, &[group.0]].concat(), &hash)
+}
+
+/// Returns the bytes that other groups use of the account or volume with this key in `usage`.
+pub(crate) fn used_elsewhere(rows: &impl Rows, row_key: &[u8]) -> Result<u64, StoreError> {
+    Ok(rows.row::<UsedElsewhereRow>(USED_ELSEWHERE, row_key)?.unwrap_or_default().values().sum())
+}

@@ -1,0 +1,180 @@
+//! Volumes are namespaces above buckets. They have an owner and quotas. S3's buckets are in volume
+//! `s3v`, which is created with the first of them.
+//!
+//! A volume's row counts its buckets, so that no scan is needed to check their quota or whether the
+//! volume is empty. Commands may be repeated: creating what already exists with the same settings
+//! succeeds.
+//!
+//! Not here: bytes used (see `usage`), who may do this (operators' listener).
+
+use std::ops::ControlFlow;
+
+use consensus::{Priority, Rows, StoreError};
+use wire::names::{S3_VOLUME, VolumeName};
+use wire::om::{QuotaUnit, Rejection, UserId};
+use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, VolumeInfo};
+
+use crate::state::apply::{Apply, DirectCall};
+use crate::state::buckets::cross_group;
+use crate::state::buckets::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
+use crate::state::buckets::usage::{self, volume_usage_key};
+use crate::state::{RowsExt, StateError, Txn, after, end_of};
+
+/// Returns a volume's row. Before its first bucket, `s3v` counts as a volume without an owner and
+/// quotas.
+fn get(rows: &impl Rows, name: &VolumeName) -> Result<Option<VolumeRow>, StoreError> {
+    let row = rows.row::<VolumeRow>(VOLUME, name.as_str().as_bytes())?;
+    let fresh = || VolumeRow {
+        owner: UserId(String::new()),
+        created_ms: 0,
+        quota: Quota::default(),
+        buckets: 0,
+    };
+    Ok(row.or_else(|| (name.as_str() == S3_VOLUME).then(fresh)))
+}
+
+/// Returns a volume's quota.
+pub(crate) fn quota(rows: &impl Rows, name: &VolumeName) -> Result<Quota, StoreError> {
+    Ok(get(rows, name)?.map(|row| row.quota).unwrap_or_default())
+}
+
+fn put(txn: &mut Txn<'_, '_>, name: &VolumeName, row: VolumeRow) -> Result<(), StoreError> {
+    let created_ms = if row.created_ms == 0 { txn.now_ms } else { row.created_ms };
+    txn.put(VOLUME, name.as_str().as_bytes(), &VolumeRow { created_ms, ..row })
+}
+
+/// Counts a new bucket. Fails if the volume does not exist or its quota allows no more buckets.
+pub(crate) fn add_bucket(txn: &mut Txn<'_, '_>, name: &VolumeName) -> Result<(), StateError> {
+    // Group 0 counts the buckets of all groups.
+    if !txn.current.defaults.group.is_first() {
+        return Ok(());
+    }
+
+    let row = get(txn, name)?.ok_or(Rejection::NoSuchVolume)?;
+    let wanted = row.buckets + 1;
+    if let Some(limit) = row.quota.count.filter(|limit| wanted > *limit && !txn.ignores_quotas) {
+        let of = format!("volume {name}");
+        return Err(Rejection::QuotaExceeded { of, unit: QuotaUnit::Buckets, limit, wanted }.into());
+    }
+    Ok(put(txn, name, VolumeRow { buckets: wanted, ..row })?)
+}
+
+/// Counts a deleted bucket.
+pub(crate) fn remove_bucket(txn: &mut Txn<'_, '_>, name: &VolumeName) -> Result<(), StoreError> {
+    match get(txn, name)? {
+        Some(row) => put(txn, name, VolumeRow { buckets: row.buckets.saturating_sub(1), ..row }),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn exists(rows: &impl Rows, name: &VolumeName) -> Result<bool, StoreError> {
+    Ok(get(rows, name)?.is_some())
+}
+
+impl Apply for CreateVolume {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Self { name, owner, quota } = self;
+        if let Some(row) = get(txn, &name)? {
+            let is_same = row.owner == owner && row.quota == quota;
+            return if is_same { Ok(()) } else { Err(Rejection::VolumeExists.into()) };
+        }
+        txn.put_bytes(VOLUME_OWNER, &owner_row_key(&owner, name.as_str()), &[])?;
+        cross_group::note_settings_changed(txn)?;
+        put(txn, &name, VolumeRow { owner, created_ms: 0, quota, buckets: 0 })?;
+        Ok(())
+    }
+}
+
+impl DirectCall for CreateVolume {}
+
+/// If more is used than a new quota allows, only changes that use even more
+/// are refused.
+impl Apply for SetVolume {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Self { name, owner, quota } = self;
+        let mut row = get(txn, &name)?.ok_or(Rejection::NoSuchVolume)?;
+        if let Some(owner) = owner.filter(|owner| *owner != row.owner) {
+            txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
+            txn.put_bytes(VOLUME_OWNER, &owner_row_key(&owner, name.as_str()), &[])?;
+            row.owner = owner;
+        }
+        row.quota = quota.unwrap_or(row.quota);
+        cross_group::note_settings_changed(txn)?;
+        put(txn, &name, row)?;
+        Ok(())
+    }
+}
+
+impl DirectCall for SetVolume {}
+
+impl Apply for DeleteVolume {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let name = &self.name;
+        if name.as_str() == S3_VOLUME {
+            return Err(Rejection::Invalid(format!("volume {S3_VOLUME} cannot be deleted")).into());
+        }
+        let row = get(txn, name)?.ok_or(Rejection::NoSuchVolume)?;
+        if row.buckets > 0 {
+            return Err(Rejection::VolumeNotEmpty.into());
+        }
+
+        txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
+        cross_group::forget_volume(txn, name)?;
+        cross_group::note_settings_changed(txn)?;
+        txn.delete(VOLUME, name.as_str().as_bytes())?;
+        Ok(())
+    }
+}
+
+impl DirectCall for DeleteVolume {}
+
+/// Answers `ListVolumes` for one owner or for all.
+pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<VolumeInfo>, StoreError> {
+    let (table, prefix) = match &request.owner {
+        Some(owner) => (VOLUME_OWNER, owner_row_key(owner, "")),
+        None => (VOLUME, Vec::new()),
+    };
+    let from = match request.after.as_str() {
+        "" => prefix.clone(),
+        name => after(&[prefix.as_slice(), name.as_bytes()].concat()),
+    };
+    let end = (!prefix.is_empty()).then(|| end_of(&prefix));
+
+    let mut names: Vec<VolumeName> = Vec::new();
+    if request.max > 0 {
+        rows.scan(table, &from, end.as_deref(), &mut |row_key, _| {
+            let name = std::str::from_utf8(&row_key[prefix.len()..]).ok();
+            names.extend(name.and_then(|name| VolumeName::new(name).ok()));
+            if names.len() >= request.max as usize {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+    }
+
+    let mut volumes = Vec::with_capacity(names.len());
+    for name in names {
+        if let Some(row) = get(rows, &name)? {
+            volumes.push(VolumeInfo {
+                used_bytes: usage::read(rows, &volume_usage_key(name.as_str()))?
+                    .charged_bytes()
+                    .max(0) as u64
+                    + cross_group::used_elsewhere(rows, &volume_usage_key(name.as_str()))?,
+                name: name.as_str().to_owned(),
+                owner: row.owner,
+                created_ms: row.created_ms,
+                quota: row.quota,
+                buckets: row.buckets,
+            });
+        }
+    }
+    Ok(volumes)
+}

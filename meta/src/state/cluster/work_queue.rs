@@ -1,0 +1,26 @@
+//! Adds work to the queue.
+//!
+//! Not here: doing it (see `work`).
+
+use consensus::StoreError;
+
+use crate::state::Txn;
+use crate::state::cluster::schema::{
+    WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, work_row_key,
+};
+
+/// Queues work that can be done at once.
+pub(crate) fn queue(txn: &mut Txn<'_, '_>, work: Work) -> Result<(), StoreError> {
+    queue_in(txn, WORK_NOW, work)
+}
+
+/// Queues work that must wait for the delete grace.
+pub(crate) fn queue_after_grace(txn: &mut Txn<'_, '_>, work: Work) -> Result<(), StoreError> {
+    queue_in(txn, WORK_AFTER_GRACE, work)
+}
+
+fn queue_in(txn: &mut Txn<'_, '_>, queue: u8, work: Work) -> Result<(), StoreError> {
+    let row_key = work_row_key(queue, txn.index, txn.next_ordinal());
+    let row = WorkRow { queued_ms: txn.now_ms, work };
+    txn.put(WORK, &row_key, &row)
+}

@@ -1,0 +1,103 @@
+//! Exactly-once execution of the commands of a session.
+//!
+//! A gateway retries a write whose reply it did not receive, so the same command can be in the log
+//! twice. Applying both copies could overwrite a newer object or free a block that is in use. The
+//! reply to each command is therefore stored under its session and sequence number, and a duplicate
+//! gets the stored reply without being applied.
+//!
+//! Replies are dropped once the gateway has acknowledged them. The session's low-water mark records
+//! how far, and commands below it are rejected.
+
+use consensus::StoreError;
+use wire::om::{Rejection, WriteContext};
+
+use crate::state::blocks::block::earlier_success;
+use crate::state::cluster::schema::{REQUEST, SESSION, SessionRow};
+use crate::state::cluster::session::row_keys;
+use crate::state::command::Command;
+use crate::state::encoding::pair;
+use crate::state::{Reply, RowsExt, Txn};
+
+/// Replies are dropped when this many are acknowledged, so that the session's row is written only
+/// once per step.
+const ACKNOWLEDGE_STEP: u64 = 64;
+/// Maximum number of replies that one command drops. This is its share of `COMMAND_ROWS_MAX`.
+const REPLIES_DROPPED_MAX: usize = 80;
+/// The message of a stored rejection, whose own one is not kept.
+const REPEATED: &str = "The request was refused. Send it again to learn the reason.";
+
+/// Runs a command of a session once. A repeat gets the same reply. If the session and the reply are
+/// gone, the row of the first block still shows whether a commit succeeded.
+pub(super) fn run_once(
+    txn: &mut Txn,
+    context: WriteContext,
+    command: Command,
+) -> Result<Reply, StoreError> {
+    let request_key = context.write_id().to_row_key();
+    if let Some(mut reply) = txn.row::<Reply>(REQUEST, &request_key)?
+        && !wire::planted::dedup_off()
+    {
+        reply.messages().filter(|text| text.is_empty()).for_each(|text| text.push_str(REPEATED));
+        return Ok(reply);
+    }
+
+    let refused = match txn.row::<SessionRow>(SESSION, &context.session.to_be_bytes())? {
+        None if wire::planted::loan_outlives_session() => None,
+        None => Some(Rejection::SessionEnded),
+        Some(row) if row.is_ended && !wire::planted::loan_outlives_session() => {
+            Some(Rejection::SessionEnded)
+        }
+        Some(row) if context.sequence < row.low_water => Some(Rejection::Forgotten),
+        Some(row) => {
+            drop_replies(txn, context, row)?;
+            None
+        }
+    };
+    if let Some(rejection) = refused {
+        let earlier = match command.first_block() {
+            Some((write_id, block)) => earlier_success(txn, write_id, block)?,
+            None => None,
+        };
+        return Ok(earlier.map_or(Reply::Rejected(rejection), Reply::Committed));
+    }
+
+    let mut reply = command.run(txn)?;
+    if reply.messages().next().is_some() {
+        // Otherwise a program with another wording would get another state hash.
+        let mut stored = reply.clone();
+        stored.messages().for_each(String::clear);
+        txn.put(REQUEST, &request_key, &stored)?;
+    } else if reply != Reply::LeaseExhausted {
+        txn.put(REQUEST, &request_key, &reply)?;
+    }
+    Ok(reply)
+}
+
+fn drop_replies(
+    txn: &mut Txn<'_, '_>,
+    context: WriteContext,
+    row: SessionRow,
+) -> Result<(), StoreError> {
+    // A command cannot acknowledge itself.
+    let acknowledged = context.acknowledged.min(context.sequence);
+    if acknowledged < row.low_water + ACKNOWLEDGE_STEP {
+        return Ok(());
+    }
+
+    let from = pair(context.session.0, row.low_water);
+    let to = pair(context.session.0, acknowledged);
+    let dropped = row_keys(txn, &from, &to, REPLIES_DROPPED_MAX)?;
+    for row_key in &dropped {
+        txn.delete(REQUEST, row_key)?;
+    }
+
+    let low_water = match dropped.last() {
+        Some(last) if dropped.len() == REPLIES_DROPPED_MAX => sequence_of(last) + 1,
+        _ => acknowledged,
+    };
+    txn.put(SESSION, &context.session.to_be_bytes(), &SessionRow { low_water, ..row })
+}
+
+fn sequence_of(row_key: &[u8]) -> u64 {
+    row_key.last_chunk().map_or(0, |sequence| u64::from_be_bytes(*sequence))
+}

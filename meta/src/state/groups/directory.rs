@@ -1,0 +1,266 @@
+//! The directory of group 0, and how a further group creates a bucket with a name from it.
+//!
+//! An entry is a row of `bucket` whose id names another group. So it takes its name, is listed, and
+//! counts for its owner and volume like any bucket.
+//!
+//! Invariants:
+//! * A further group creates a bucket only with an id above all that it has used or given back. So
+//!   if it lacks a bucket with a lower id, it will never have it, and the entry can go.
+//! * No correction deletes a bucket. If recoveries leave two with one name, the older is renamed.
+//!
+//! Not here: who proposes these commands (see `crate::directory`).
+
+use consensus::{Priority, Rows, StoreError};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use wire::ids::{BucketId, WriteId};
+use wire::names::{BucketName, VolumeName};
+use wire::om::{
+    AccessCheck, BLOCKED, BucketInfo, ChangeSnapshots, CorrectDirectory, CreateBucket,
+    CreateVolume, DirectoryEntry, KeyOrigin, Rejection, ReserveName, StoreState, WriteContext,
+};
+use wire::operator::{CreateNamespaceBucket, Quota};
+use wire::recovery::OmEra;
+
+use crate::state::apply::Apply;
+use crate::state::buckets::schema::{BUCKET, BUCKET_ID, BucketRow, bucket_row_key};
+use crate::state::buckets::{bucket, bucket_config, cross_group, snapshot, volume};
+use crate::state::cluster::schema::{META, META_COPIED, META_LAST_RESERVATION};
+use crate::state::credentials::access;
+use crate::state::groups::membership;
+use crate::state::namespace::bucket_deletion;
+use crate::state::snapshots::snapshot_change;
+use crate::state::{Output, Reply, RowsExt, StateError, Txn};
+
+/// Returns what the directory has of a row.
+pub(crate) fn entry_of(volume: VolumeName, name: BucketName, row: BucketRow) -> DirectoryEntry {
+    DirectoryEntry { volume, name, id: row.id, owner: row.owner, created_ms: row.created_ms }
+}
+
+/// Returns the entry of a name, if a further group has its bucket.
+pub(crate) fn entry(
+    rows: &impl Rows,
+    volume: &VolumeName,
+    name: &BucketName,
+) -> Result<Option<DirectoryEntry>, StoreError> {
+    let row = bucket::row(rows, volume, name)?.filter(|row| !row.id.group().is_first());
+    Ok(row.map(|row| entry_of(volume.clone(), name.clone(), row)))
+}
+
+/// Returns the entries that a command about a bucket can change: its own, and those of the links to
+/// its snapshots.
+pub(crate) fn entries_around(
+    rows: &impl Rows,
+    volume: &VolumeName,
+    name: &BucketName,
+) -> Result<Vec<DirectoryEntry>, StoreError> {
+    let Some(own) = entry(rows, volume, name)? else { return Ok(Vec::new()) };
+    let links = snapshot::list(rows, own.id)?.into_iter().flat_map(|(_, row)| row.info.links);
+    let links = links.filter_map(|link| entry(rows, &bucket::s3_volume(), &link).transpose());
+    links.chain([Ok(own)]).collect()
+}
+
+/// Checks in group 0 what a call to another group relies on.
+pub(crate) fn check(rows: &impl Rows, check: &AccessCheck) -> Result<(), StateError> {
+    let current = rows.current()?;
+    if let Some(authority) = &check.authority {
+        access::check_reader(rows, current, &authority.access_key, authority.access_version)?;
+        let key = || access::get(rows, &authority.access_key);
+        if check.is_closed && !key().is_ok_and(|(key, _)| key.origin == KeyOrigin::Configuration) {
+            return Err(Rejection::Closed.into());
+        }
+    }
+    check.bucket.as_ref().map_or(Ok(()), |(name, id)| bucket::check_name(rows, name, *id))
+}
+
+impl Apply for ReserveName {
+    type Output = BucketInfo;
+
+    fn apply(self, txn: &mut Txn) -> Result<BucketInfo, StateError> {
+        let Self { group, volume, name, owner, era_floor } = self;
+        membership::check_era(txn, OmEra { group, floor: era_floor })?;
+        if let Some(row) = bucket::row(txn, &volume, &name)? {
+            return Err(Rejection::BucketExists { owner: row.owner.id }.into());
+        }
+
+        let owner = access::known_user(txn, &owner.id)?.unwrap_or(owner);
+        let row = BucketRow::new(BucketId(group.id(txn.index)), owner, txn.now_ms, String::new());
+        bucket::add(txn, &volume, &name, &row)?;
+        Ok(row.info(name, txn.current))
+    }
+}
+
+/// The bucket exists, so no quota refuses its entry, and a lost account does not either.
+impl Apply for CorrectDirectory {
+    type Output = bool;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
+        let DirectoryEntry { volume, name, id, owner, created_ms } = self.entry;
+        membership::check_era(txn, OmEra { group: id.group(), floor: self.era_floor })?;
+        txn.ignores_quotas = true;
+        match bucket::row(txn, &volume, &name)? {
+            _ if id.group().is_first() => return Ok(false),
+            Some(row) if row.id != id && !self.exists => {}
+            Some(row) if row.id.number() > id.number() => return Ok(false),
+            Some(row) => vacate(txn, &volume, &name, row)?,
+            None => {}
+        }
+
+        if self.exists {
+            if !volume::exists(txn, &volume)? {
+                let (name, owner) = (volume.clone(), owner.id.clone());
+                CreateVolume { name, owner, quota: Quota::default() }.apply(txn)?;
+            }
+            bucket::add(
+                txn,
+                &volume,
+                &name,
+                &BucketRow::new(id, owner, created_ms, String::new()),
+            )?;
+        }
+        Ok(true)
+    }
+}
+
+/// Frees a name. An entry or a link is deleted. A bucket is renamed, and blocked because the denials
+/// in policies no longer match its name.
+fn vacate(
+    txn: &mut Txn,
+    volume: &VolumeName,
+    name: &BucketName,
+    mut row: BucketRow,
+) -> Result<(), StateError> {
+    if row.source.is_some() || row.id.group() != txn.current.defaults.group {
+        return bucket_deletion::remove(txn, volume, name, &row, false);
+    }
+    for (_, snapshot) in snapshot::list(txn, row.id)? {
+        snapshot_change::remove_links(txn, &snapshot.info)?;
+    }
+    bucket_config::add(txn, row.id, &mut row.settings, BLOCKED.clone(), ByteBuf::new())?;
+    row.config_version += 1;
+
+    let new_name = format!("recovered-{}-{}", row.id, txn.index);
+    let new_name = BucketName::new(&new_name).expect("it is a legal name");
+    if let Some(other) = bucket::row(txn, volume, &new_name)? {
+        return Err(Rejection::BucketExists { owner: other.owner.id }.into());
+    }
+    if *volume == bucket::s3_volume() {
+        bucket::remove_from_owner(txn, &row.owner.id, name)?;
+        bucket::add_to_owner(txn, &row.owner.id, &new_name)?;
+    }
+
+    let [old, new] = [name, &new_name].map(|name| bucket_row_key(volume.as_str(), name.as_str()));
+    cross_group::note_bucket(txn, &old, &row)?;
+    cross_group::note_bucket(txn, &new, &row)?;
+    txn.delete(BUCKET, &old)?;
+    txn.put_bytes(BUCKET_ID, &row.id.to_be_bytes(), &new)?;
+    Ok(txn.put(BUCKET, &new, &row)?)
+}
+
+/// Rename a bucket, because a newer one has its name in the directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GiveUpName {
+    pub(crate) entry: DirectoryEntry,
+}
+
+impl Apply for GiveUpName {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let DirectoryEntry { volume, name, id, .. } = self.entry;
+        txn.ignores_quotas = true;
+        let row = bucket::row(txn, &volume, &name)?.filter(|row| row.id == id);
+        let Some(row) = row else { return Ok(()) };
+
+        // The name may belong to a link, which could not be copied yet. So the group copies again.
+        if let Some(mut copied) = txn.row::<StoreState>(META, META_COPIED)? {
+            copied.settings_version = copied.settings_version.saturating_sub(1);
+            txn.put(META, META_COPIED, &copied)?;
+        }
+        vacate(txn, &volume, &name, row)
+    }
+}
+
+/// Returns the highest id that a further group has used or given back.
+pub(crate) fn last_reservation(rows: &impl Rows) -> Result<BucketId, StoreError> {
+    Ok(rows.row(META, META_LAST_RESERVATION)?.unwrap_or_default())
+}
+
+/// Never create a bucket with an id up to this one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EndReservations {
+    pub(crate) last: BucketId,
+}
+
+impl Apply for EndReservations {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let last = last_reservation(txn)?.max(self.last);
+        Ok(txn.put(META, META_LAST_RESERVATION, &last)?)
+    }
+}
+
+/// Create a bucket in a further group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CreateReserved {
+    pub(crate) entry: DirectoryEntry,
+    pub(crate) creation: Creation,
+}
+
+/// A command that creates a bucket or a link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Creation {
+    Bucket(CreateBucket),
+    InVolume(CreateNamespaceBucket),
+    OfSnapshot(ChangeSnapshots),
+}
+
+impl Apply for CreateReserved {
+    type Output = Reply;
+
+    fn context(&self) -> Option<WriteContext> {
+        match &self.creation {
+            Creation::Bucket(command) => command.context(),
+            Creation::InVolume(command) => command.context(),
+            Creation::OfSnapshot(command) => command.context(),
+        }
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<Reply, StateError> {
+        if self.entry.id > last_reservation(txn)? || wire::planted::reservation_never_ends() {
+            EndReservations { last: self.entry.id }.apply(txn)?;
+            txn.reservation = Some(Box::new(self.entry));
+        }
+        match self.creation {
+            Creation::Bucket(command) => command.apply(txn).map(Output::into_reply),
+            Creation::InVolume(command) => command.apply(txn).map(Output::into_reply),
+            Creation::OfSnapshot(command) => command.apply(txn).map(Output::into_reply),
+        }
+    }
+}
+
+/// Store a rejection as the reply to a write, unless that has a reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Refuse {
+    pub(crate) write_id: WriteId,
+    pub(crate) rejection: Rejection,
+}
+
+/// It succeeds only as the repeat of a write that has succeeded.
+impl Apply for Refuse {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn context(&self) -> Option<WriteContext> {
+        let (session, sequence) = (self.write_id.session, self.write_id.sequence);
+        Some(WriteContext { session, sequence, acknowledged: 0 })
+    }
+
+    fn apply(self, _: &mut Txn) -> Result<(), StateError> {
+        Err(self.rejection.into())
+    }
+}

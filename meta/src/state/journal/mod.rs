@@ -1,0 +1,9 @@
+//! The change journals of buckets, which feed notifications, replication and watches.
+//!
+//! An event must not be lost if a process crashes between a write and its delivery. The command that
+//! changes an object therefore also appends a record to the journal (`changes`), and each consumer
+//! follows the journal with a stored cursor (`subscription`).
+
+pub(crate) mod changes;
+pub(crate) mod schema;
+pub(crate) mod subscription;

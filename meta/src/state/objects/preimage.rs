@@ -1,0 +1,145 @@
+//! What keys were when snapshots were taken. A key's row is saved before its first change.
+//!
+//! ```text
+//!   snapshots     3         5         8
+//!   past: a                 (5: v1)   (8: absent)     key: a = v2
+//!   a is          v1        v1        absent
+//! ```
+//!
+//! A snapshot shows a key's first saved row at or above its own id, or else the present row. So one
+//! row can serve several snapshots, and outlives the one whose id it has.
+//!
+//! Invariants:
+//! * What a snapshot shows never changes.
+//! * A saved object is a holder of its write.
+//!
+//! Not here: taking snapshots (see `snapshot`), dropping saved rows (see `sweep`).
+
+use consensus::{Rows, StoreError};
+use wire::ids::{BucketId, SnapshotId};
+use wire::names::KeyName;
+use wire::om::is_copy_mark;
+
+use crate::state::buckets::schema::{BUCKET, BucketRow, PREIMAGE, UsageRow, bucket_row_key};
+use crate::state::cluster::schema::{META, META_FIRST_COUNTED_SNAPSHOT};
+use crate::state::encoding::corrupt;
+use crate::state::objects::schema::{KEY, KeyRow, key_row_key, preimage_row_key};
+use crate::state::objects::{listing, refcount};
+use crate::state::{Bucket, RowsExt, Txn, after};
+
+/// An id above that of every snapshot. What it shows is the present.
+pub(crate) const PRESENT: SnapshotId = SnapshotId(u64::MAX);
+
+/// Returns the object that a key has in a snapshot.
+pub(crate) fn shown(
+    rows: &impl Rows,
+    bucket: BucketId,
+    key: &KeyName,
+    snapshot: SnapshotId,
+) -> Result<Option<KeyRow>, StoreError> {
+    let (from, end) = range(bucket, key, snapshot);
+    if let Some((row_key, value)) = rows.seek(PREIMAGE, &from, Some(&end))? {
+        return decode(&row_key, &value);
+    }
+    let row_key = key_row_key(bucket, key.as_bytes());
+    rows.get(KEY, &row_key)?.map(|value| KeyRow::decode(&row_key, &value)).transpose()
+}
+
+/// Returns the range of the saved rows of a key from a snapshot on.
+pub(crate) fn range(bucket: BucketId, key: &KeyName, from: SnapshotId) -> (Vec<u8>, Vec<u8>) {
+    [from, PRESENT].map(|id| preimage_row_key(bucket, key.as_bytes(), id)).into()
+}
+
+/// Decodes a saved row. Returns None if the key had no object.
+pub(crate) fn decode(row_key: &[u8], value: &[u8]) -> Result<Option<KeyRow>, StoreError> {
+    if value.is_empty() {
+        return Ok(None);
+    }
+    KeyRow::decode(row_key, value).map(Some).map_err(|_| corrupt(PREIMAGE, row_key))
+}
+
+/// Returns the key that a row key of `past` names.
+pub(crate) fn key_of(row_key: &[u8]) -> Result<KeyName, StoreError> {
+    let name = row_key.get(size_of::<BucketId>()..).and_then(listing::unescaped);
+    name.and_then(|name| KeyName::from_bytes(&name).ok()).ok_or_else(|| corrupt(PREIMAGE, row_key))
+}
+
+/// Saves the row of a key that is about to change, unless all snapshots have their row.
+pub(crate) fn save(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    key: &KeyName,
+    is_deletion: bool,
+) -> Result<(), StoreError> {
+    let Some(newest) = bucket.snapshots.newest else { return Ok(()) };
+    if bucket.snapshots.is_unchanged {
+        note_change(txn, bucket)?;
+    }
+
+    let (row_key, end) = range(bucket.id, key, newest);
+    let Some((found, value)) = txn.seek(PREIMAGE, &row_key, Some(&end))? else {
+        let value = txn.get(KEY, &key_row_key(bucket.id, key.as_bytes()))?.unwrap_or_default();
+        if let Some(old) = decode(&row_key, &value)? {
+            refcount::share(
+                txn,
+                old.rest.write_id,
+                (bucket.id, key),
+                (refcount::saved(bucket.id), key),
+            )?;
+            count(txn, bucket, newest, 1)?;
+        }
+        return txn.put_bytes(PREIMAGE, &row_key, &value);
+    };
+
+    // The present will say the same. So keys that come and go leave no rows, which no quota bounds.
+    if is_deletion
+        && value.is_empty()
+        && txn.first_row_key(PREIMAGE, &after(&found), &end)?.is_none()
+    {
+        txn.delete(PREIMAGE, &found)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the objects that are saved for a snapshot count against the quota of keys. Those
+/// of snapshots from before feature level 6 were never added, so they must not be subtracted.
+pub(crate) fn is_counted(rows: &impl Rows, snapshot: SnapshotId) -> Result<bool, StoreError> {
+    let first: Option<u64> = rows.row(META, META_FIRST_COUNTED_SNAPSHOT)?;
+    Ok(first.is_some_and(|first| snapshot.0 >= first))
+}
+
+/// Adds to the number of a bucket's saved objects.
+pub(crate) fn count(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    saved_for: SnapshotId,
+    saved_objects: i64,
+) -> Result<(), StoreError> {
+    if is_counted(txn, saved_for)? {
+        txn.usage.add(bucket, UsageRow { saved_objects, ..UsageRow::default() });
+    }
+    Ok(())
+}
+
+/// Tells the schedule that the bucket needs another snapshot.
+fn note_change(txn: &mut Txn<'_, '_>, bucket: &Bucket) -> Result<(), StoreError> {
+    let row_key = bucket_row_key(bucket.volume.as_str(), bucket.name.as_str());
+    if let Some(mut row) = txn.row::<BucketRow>(BUCKET, &row_key)?
+        && std::mem::take(&mut row.snapshots.is_unchanged)
+    {
+        txn.put(BUCKET, &row_key, &row)?;
+    }
+    Ok(())
+}
+
+/// Returns whether two states of a key agree in all that a rollback brings back.
+pub(crate) fn is_same(one: Option<&KeyRow>, other: Option<&KeyRow>) -> bool {
+    fn restored(KeyRow { head, rest }: &KeyRow) -> impl PartialEq {
+        let mut attributes = rest.attributes.clone();
+        attributes.user_metadata.retain(|(name, value)| !is_copy_mark(name, value));
+        let settings = &rest.state.settings;
+        let access = (&head.owner, &settings.acl, &settings.tags);
+        (rest.write_id, attributes, head.storage_class, head.checksum, access)
+    }
+    one.map(restored) == other.map(restored)
+}

@@ -1,0 +1,81 @@
+//! Makes a key what it is in a snapshot. This is the step of a rollback, of a clone and of
+//! `undelete`.
+//!
+//! Invariant: it destroys nothing. It replaces an object only if the snapshot `undo` has it, and it
+//! never removes a version.
+//!
+//! Not here: which keys need the step. Clients find them by a diff or a listing.
+
+use wire::om::{GivenTime, ObservedVersion, Rejection, RestoreKey, WriteCondition, WriteContext};
+
+use crate::state::apply::{Apply, DirectCall};
+use crate::state::buckets::{bucket, snapshot, usage};
+use crate::state::objects::schema::KeyRow;
+use crate::state::objects::version::{self, ChangeCause};
+use crate::state::objects::{copy, preimage};
+use crate::state::snapshots::snapshot_change::is_unfinished_clone;
+use crate::state::{StateError, Txn};
+
+impl Apply for RestoreKey {
+    type Output = bool;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<bool, StateError> {
+        let (source, _) = bucket::check_reader(txn, txn.current, &self.snapshot)?;
+        let mut bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        let (key, snapshot) = (&self.key, source.snapshots.shown.unwrap_or(preimage::PRESENT));
+        let mut wanted = preimage::shown(txn, source.id, key, snapshot)?;
+        if wanted.as_ref().map_or(ObservedVersion::ABSENT, KeyRow::judged) != self.source {
+            return Err(Rejection::PreconditionFailed { current: None }.into());
+        }
+
+        if source.id == bucket.id {
+            // The snapshot's data is stored and counted already.
+            txn.ignores_quotas = true;
+        } else if source.owner != bucket.owner || !is_unfinished_clone(txn, bucket.id, snapshot)? {
+            let message = format!("{} is not an unfinished clone of this snapshot.", bucket.name);
+            return Err(Rejection::Invalid(message).into());
+        } else if let Some(row) = &mut wanted {
+            (row.head.owner, row.rest.state.settings.acl) = (bucket.owner.clone(), None);
+            let time = GivenTime::new(row.head.modified_ms, row.head.renamed_ms, false);
+            txn.backdate(&bucket, Some(time), None)?;
+        }
+
+        let present = version::current(txn, bucket.id, key)?;
+        if preimage::is_same(present.as_ref(), wanted.as_ref()) {
+            return Ok(false);
+        }
+        let kept = match &self.undo {
+            Some(undo) => {
+                preimage::shown(txn, bucket.id, key, snapshot::find(txn, bucket.id, undo)?.0)?
+            }
+            None => None,
+        };
+        if !preimage::is_same(present.as_ref(), kept.as_ref()) {
+            return Err(Rejection::PreconditionFailed { current: None }.into());
+        }
+
+        // Suspended versioning would replace the version `null`, which no snapshot may have.
+        if let Some(versioning) = &mut bucket.versioning {
+            versioning.is_enabled = true;
+        }
+        let condition = self.judged.map_or(WriteCondition::None, WriteCondition::IfUnchanged);
+        let Some(wanted) = wanted else {
+            return version::delete(txn, &bucket, key, condition).map(|_| true);
+        };
+        version::replace_current(txn, &bucket, key, ChangeCause::Copy, condition, |txn| {
+            let row = copy::as_stored(txn, &bucket, wanted)?;
+            copy::share(txn, &row, (source.id, key), &bucket, key)?;
+            Ok(Some(row))
+        })?;
+        if txn.ignores_quotas {
+            usage::check_rollback(txn, &bucket)?;
+        }
+        Ok(true)
+    }
+}
+
+impl DirectCall for RestoreKey {}

@@ -1,0 +1,94 @@
+//! When a schedule takes snapshots, and when they expire.
+//!
+//! A snapshot is the last state before the changes that its successor has. So it expires only when
+//! that successor is older than the whole period, and the newest one never does. Then a change
+//! after a quiet month can be undone for as long as any other. A snapshot with a link stays, and so
+//! does one that is reserved for a rollback or clone.
+//!
+//! Not here: who looks at the schedules (see `workers::snapshot_schedule`).
+
+use consensus::{Priority, Rows, StoreError};
+use serde::{Deserialize, Serialize};
+use wire::clock::UnixMs;
+use wire::ids::BucketId;
+use wire::om::SnapshotKind;
+
+use crate::state::apply::Apply;
+use crate::state::buckets::bucket;
+use crate::state::buckets::schema::BucketRow;
+use crate::state::buckets::snapshot::{self, SnapshotEntry};
+use crate::state::cluster::deletion_guard;
+use crate::state::snapshots::snapshot_change;
+use crate::state::{StateError, Txn};
+
+/// What a schedule has to do now.
+#[derive(Debug, Default)]
+pub(crate) struct DueSteps {
+    /// Whether it is time for a snapshot.
+    pub(crate) takes: bool,
+    /// The oldest snapshot that has expired.
+    pub(crate) expired: Option<SnapshotEntry>,
+    /// The number of the bucket's snapshots of all kinds. Each costs the read of a row.
+    pub(crate) count: usize,
+}
+
+/// Returns what the schedule of a bucket has to do. Snapshots expire by the time `judged_ms`.
+pub(crate) fn due(
+    rows: &impl Rows,
+    bucket: &BucketRow,
+    now_ms: UnixMs,
+    judged_ms: UnixMs,
+) -> Result<DueSteps, StoreError> {
+    let Some(schedule) = snapshot::schedule(rows, bucket.id)? else {
+        return Ok(DueSteps::default());
+    };
+    let every_ms = u64::from(schedule.every_seconds) * 1000;
+    let mut scheduled = snapshot::list(rows, bucket.id)?;
+    let count = scheduled.len();
+    scheduled.retain(|(_, row)| row.info.kind == SnapshotKind::Scheduled);
+
+    // A date in the future, from a wrong clock, must not stop the schedule.
+    let is_time = |(_, last): &SnapshotEntry| now_ms.abs_diff(last.info.created_ms) >= every_ms;
+    let takes = !bucket.snapshots.is_unchanged && scheduled.last().is_none_or(is_time);
+
+    // Any later snapshot proves the age of the successor, which may have such a date.
+    let kept_ms = every_ms.saturating_mul(schedule.keep.into());
+    let is_old = |(_, row): &SnapshotEntry| judged_ms.saturating_sub(row.aged_from_ms) > kept_ms;
+    let superseded = &scheduled[..scheduled.iter().rposition(is_old).unwrap_or(0)];
+    let is_unused =
+        |(_, row): &&SnapshotEntry| row.info.links.is_empty() && row.kept_until_ms <= judged_ms;
+    let mut expired = superseded.iter().find(is_unused).cloned();
+    if expired.is_some()
+        && (bucket.settings.is_blocked() || deletion_guard::is_restore_unconfirmed(rows)?)
+    {
+        expired = None;
+    }
+
+    let has_place = expired.is_some() || scheduled.len() < SnapshotKind::Scheduled.count_max();
+    Ok(DueSteps { takes: takes && has_place, expired, count })
+}
+
+/// Take a snapshot and expire one, as far as the bucket's schedule asks for that.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RunSchedule {
+    pub(crate) bucket: BucketId,
+    /// The time by which snapshots expire.
+    pub(crate) judged_ms: UnixMs,
+}
+
+impl Apply for RunSchedule {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
+        let Some((bucket, mut row)) = bucket::row_by_id(txn, self.bucket)? else { return Ok(()) };
+        let steps = due(txn, &row, txn.now_ms, self.judged_ms)?;
+        if let Some(expired) = &steps.expired {
+            snapshot_change::delete(txn, &mut row, expired)?;
+        }
+        if steps.takes {
+            snapshot_change::take_scheduled(txn, &bucket, &mut row)?;
+        }
+        snapshot_change::update_bucket(txn, &bucket, row)
+    }
+}

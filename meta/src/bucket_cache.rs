@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use consensus::ReadView;
 use parking_lot::Mutex;
+use store::ReadView;
 use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::BucketRef;

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::service::{CallError, wrong_reply};
-use consensus::ReadView;
 use futures_util::future::try_join_all;
+use store::ReadView;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep_until};
 use wire::ids::OmGroupId;

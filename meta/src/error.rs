@@ -2,7 +2,8 @@
 //! replies.
 
 use client::service::CallError;
-use consensus::{OpenError, ProposeError, StoreError};
+use consensus::{OpenError, ProposeError};
+use store::StoreError;
 use wire::om::Rejection;
 use wire::status::{Failure, Status};
 

@@ -10,9 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::service::{CallError, call_om, wrong_reply};
-use consensus::{ReadView, Rows};
 use futures_util::future::try_join_all;
 use serde_bytes::ByteBuf;
+use store::{ReadView, Rows};
 use wire::group::MemberRole;
 use wire::ids::{OmGroupId, WriteId};
 use wire::om::{

@@ -2,8 +2,8 @@
 
 use std::fmt::Debug;
 
-use consensus::StoreError;
 use serde::de::DeserializeOwned;
+use store::StoreError;
 use wire::ids::{SessionId, VersionOrder};
 use wire::version_id::VersionIdKey;
 
@@ -134,7 +134,7 @@ pub fn command(bytes: &[u8]) -> Option<String> {
 }
 
 fn text<T: DeserializeOwned + Debug>(
-    table: consensus::Table,
+    table: store::Table,
     row_key: &[u8],
     value: &[u8],
 ) -> Option<String> {

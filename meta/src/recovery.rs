@@ -4,7 +4,7 @@
 
 use std::io;
 
-use consensus::GroupSurvey;
+use consensus::RecoveryPlanner;
 use platform::disk::DiskIo;
 use wire::clock::UnixMs;
 use wire::ids::{ClusterId, OmGroupId};
@@ -13,8 +13,8 @@ use crate::lock_clock;
 use crate::state::OmState;
 
 /// Begins the survey from which OM is recovered. Its notable rows are the buckets with object lock.
-pub fn survey(cluster: ClusterId, group: OmGroupId) -> GroupSurvey {
-    GroupSurvey::new::<OmState>(group.name(), cluster.0)
+pub fn survey(cluster: ClusterId, group: OmGroupId) -> RecoveryPlanner {
+    RecoveryPlanner::new::<OmState>(group.name(), cluster.0)
 }
 
 /// Tells a recovered replica the last time that is known to be right, so that a clock that has

@@ -18,11 +18,12 @@ use client::batch::CallBatcher;
 use client::service::{CallError, ScmService};
 use consensus::{
     Group, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError,
-    ReadView, SnapshotStream, StoreError, Table,
+    SnapshotStream,
 };
 use parking_lot::RwLock;
 use platform::scan::{ScanSpeed, StepDeadline};
 use platform::{task, watch};
+use store::{ReadView, StoreError, Table};
 use wire::clock;
 use wire::group::{GroupInfo, MemberRole};
 use wire::host::HostPort;

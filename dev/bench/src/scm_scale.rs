@@ -10,17 +10,19 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::service::call_scm;
-use consensus::{Entry, Group, GroupConfig, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{Entry, Group, GroupConfig, StateMachine};
 use harness::{Stopwatch, resident_bytes};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use scm::{Scm, ScmConfig};
+use store::{StoreError, Table, WriteBatch};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 use wire::block::{DatanodeAddress, Replication};

@@ -4,11 +4,9 @@
 //! value for each row. Framing, checksums and the state hash are filled in.
 
 use anyhow::Result;
-use consensus::{
-    Entry, GroupConfig, GroupSurvey, RecoveryPlan, Restoration, StateMachine, StoreError, Table,
-    WriteBatch,
-};
+use consensus::{Entry, GroupConfig, RecoveryPlan, RecoveryPlanner, Restoration, StateMachine};
 use crc::crc32c;
+use store::{StoreError, Table, WriteBatch};
 use uuid::Uuid;
 use wire::message_pack::encode;
 use wire::recovery::Era;
@@ -76,8 +74,8 @@ pub(crate) fn file_of(input: &[u8]) -> Vec<u8> {
     backup
 }
 
-pub(crate) fn empty_survey() -> GroupSurvey {
-    GroupSurvey::new::<OneTable>(GROUP, Uuid::nil())
+pub(crate) fn empty_survey() -> RecoveryPlanner {
+    RecoveryPlanner::new::<OneTable>(GROUP, Uuid::nil())
 }
 
 /// Carries out a plan on a disk in memory.

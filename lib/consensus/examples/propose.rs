@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use consensus::{Entry, Group, GroupConfig, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{Entry, Group, GroupConfig, StateMachine};
+use store::{StoreError, Table, WriteBatch};
 
 const KEY: Table = Table::new(0, "key");
 const BLOCK: Table = Table::new(1, "block");

@@ -9,7 +9,7 @@
 //! otherwise take a large share of the time.
 //!
 //! A sole voter with a backup never gets past a damaged row, because the process ends
-//! for a rebuild (see `protection`). Without one, the row fails the new commands that need it
+//! for a rebuild (see `store`). Without one, the row fails the new commands that need it
 //! and no others. Replicas with peers stop instead and are replaced, because two replicas that
 //! answer differently are worse than a missing one.
 //!
@@ -29,20 +29,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use platform::abort::AbortOnPanic;
 use raft::eraftpb::{Entry as RaftEntry, EntryType};
+use store::{
+    AppliedProgress, Marker, REPLAY_BLOCKED, ReceivedSnapshot, StateFile, StoreError, fatal,
+};
 use tokio::sync::mpsc::WeakSender;
 
-use crate::abort::{AbortOnPanic, fatal};
-use crate::error::{ProposeError, StoreError};
+use crate::entry::level;
+use crate::error::ProposeError;
+use crate::history;
 use crate::log::CHECKPOINT_ROWS_MAX;
 use crate::machine::{Entry, StateMachine};
-use crate::members::Membership;
-use crate::notes::{Note, REPLAY_BLOCKED};
-use crate::packet::StateHashMark;
+use crate::members::{Membership, roles_of};
+use crate::protocol::packet::StateHashSample;
 use crate::shared::{DriverInput, GroupShared, Reply};
-use crate::state::snapshot::ReceivedSnapshot;
-use crate::state::{AppliedProgress, StateFile};
-use crate::{history, level};
 
 /// The maximum number of entries that are applied one by one before the memtable may be flushed.
 const SINGLE_ENTRIES_MAX: usize = 64;
@@ -94,7 +95,7 @@ pub(crate) struct Applier<M: StateMachine> {
     pub(crate) shared: Arc<GroupShared>,
     pub(crate) schedule: CheckpointSchedule,
     /// All replicas note their state hash at every index that is a multiple of this.
-    pub(crate) mark_entries: u64,
+    pub(crate) hash_sample_entries: u64,
     /// Entries up to this one may have been acknowledged before the start.
     pub(crate) replay_end: u64,
     /// Changes of membership among the entries that are being applied.
@@ -121,7 +122,7 @@ impl<M: StateMachine> Applier<M> {
         let _guard = AbortOnPanic;
         self.state.database().health().end_after_failed_read();
 
-        // The inbox has room again, and the raft thread can fill it in the meantime.
+        // The inbox has space again, and the raft thread can fill it in the meantime.
         if self.shared.backlogged.swap(false, Ordering::AcqRel) {
             self.wake_raft();
         }
@@ -174,15 +175,16 @@ impl<M: StateMachine> Applier<M> {
 
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
-            let to_mark = (self.mark_entries - first.index % self.mark_entries) % self.mark_entries;
-            let count = self.apply(&rest[..rest.len().min(to_mark as usize + 1)], &mut replies);
+            let to_sample = (self.hash_sample_entries - first.index % self.hash_sample_entries)
+                % self.hash_sample_entries;
+            let count = self.apply(&rest[..rest.len().min(to_sample as usize + 1)], &mut replies);
             rest = &rest[count..];
 
             let last = self.progress.applied_index;
-            if last.is_multiple_of(self.mark_entries) {
+            if last.is_multiple_of(self.hash_sample_entries) {
                 let hash = self.progress.state_hash;
                 let hash = ((hash >> 64) as u64, hash as u64);
-                self.shared.note_mark(StateHashMark {
+                self.shared.note_hash_sample(StateHashSample {
                     raft_id: self.shared.raft_id,
                     index: last,
                     hash,
@@ -206,9 +208,7 @@ impl<M: StateMachine> Applier<M> {
             Ok(outcomes) => outcomes,
             Err(StoreError::Corrupt { .. }) if self.is_sole_voter() => self.apply_singly(entries),
             // A replay would meet the corrupt row again, and the other replicas have it.
-            Err(error @ StoreError::Corrupt { .. })
-                if self.progress.conf_state.voters.len() > 1 =>
-            {
+            Err(error @ StoreError::Corrupt { .. }) if self.progress.roles.voters.len() > 1 => {
                 self.shared.quarantine(&format!("cannot apply an entry: {error}"));
             }
             Err(error) => fatal(&self.shared.name, "cannot apply", &error),
@@ -350,18 +350,16 @@ impl<M: StateMachine> Applier<M> {
         let reason = format!("entry {} needs a damaged row of table {table}", entry.index);
         tracing::error!(group, "the replay stopped: {reason}, and the state file has no backup");
 
-        let note = Note { numbers: [entry.index, entry.term], reason };
-        if let Err(error) = note.write(&*self.shared.disk, REPLAY_BLOCKED) {
+        let marker = Marker { numbers: [entry.index, entry.term], reason };
+        if let Err(error) = marker.write(&*self.shared.disk, REPLAY_BLOCKED) {
             fatal(group, "cannot record that the replay stopped", &error);
         }
-        platform::abort::restart(&format!("{group}: {}", note.reason))
+        platform::abort::restart(&format!("{group}: {}", marker.reason))
     }
 
     fn is_sole_voter(&self) -> bool {
-        let conf_state = &self.progress.conf_state;
-        conf_state.voters.len() == 1
-            && conf_state.learners.is_empty()
-            && conf_state.voters_outgoing.is_empty()
+        let roles = &self.progress.roles;
+        roles.voters.len() == 1 && roles.learners.is_empty() && roles.voters_outgoing.is_empty()
     }
 
     /// Makes the progress visible to everyone before the replies go out.
@@ -489,7 +487,7 @@ fn advance(
         // A rebuild cannot pass a change of membership.
         let is_alone = membership.is_alone(shared.raft_id);
         shared.protection.require_snapshot(if is_alone { index } else { 0 });
-        progress.conf_state = membership.conf_state;
+        progress.roles = roles_of(membership.conf_state);
         progress.members = membership.members.into_values().collect();
         progress.former = membership.former;
     }

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use platform::disk::DiskIo;
 use platform::worker::Workers;
+use store::ReplicaIdentity;
 use uuid::Uuid;
 use wire::group::Member;
 use wire::upgrade::FeatureLevel;
 
 use crate::error::OpenError;
-use crate::log::{ReplicaIdentity, SMALL_SEGMENT_BYTES};
+use crate::log::SMALL_SEGMENT_BYTES;
 use crate::peer::PeerTransport;
 use crate::stamps::KnownStamps;
 

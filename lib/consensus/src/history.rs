@@ -11,12 +11,10 @@
 //! Not here: what follows from a position that is not in the history (see `driver::stamps`,
 //! `group::serve`).
 
+pub(crate) use crate::entry::leader_id::{encode, leader_of};
 use raft::eraftpb::Entry;
+use store::{Rows, StoreError, Table, WriteBatch};
 use wire::recovery::{Era, Position};
-
-use crate::error::StoreError;
-pub(crate) use crate::leader_id::{encode, leader_of};
-use crate::store::{Rows, Table, WriteBatch};
 
 /// How a position relates to a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

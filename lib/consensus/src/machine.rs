@@ -1,10 +1,8 @@
 //! What a service provides to be replicated: its tables and its `apply`.
 
+use store::{ReadView, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::upgrade::FeatureLevel;
-
-use crate::error::StoreError;
-use crate::store::{ReadView, Table, WriteBatch};
 
 /// One committed command.
 #[derive(Debug, Clone, Copy)]

@@ -15,11 +15,12 @@ use protobuf::Message as _;
 use raft::RawNode;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry};
 use serde::{Deserialize, Serialize};
+use store::MemberRoles;
 use uuid::Uuid;
 use wire::group::Member;
 use wire::message_pack;
 
-use crate::storage::LogStore;
+use crate::log::storage::LogStore;
 
 /// The maximum number of former members that are remembered. The oldest ones stopped long ago.
 const FORMER_MAX: usize = 1024;
@@ -190,4 +191,24 @@ pub(crate) fn single(raft_id: u64, kind: ConfChangeType) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     change.set_changes(vec![step].into());
     change
+}
+
+/// Converts stored roles to raft's type.
+pub(crate) fn conf_state_of(roles: &MemberRoles) -> ConfState {
+    let MemberRoles { voters, learners, voters_outgoing, learners_next, auto_leave } =
+        roles.clone();
+    ConfState {
+        voters,
+        learners,
+        voters_outgoing,
+        learners_next,
+        auto_leave,
+        ..ConfState::default()
+    }
+}
+
+/// Converts raft's type to the one that is stored.
+pub(crate) fn roles_of(conf_state: ConfState) -> MemberRoles {
+    let ConfState { voters, learners, voters_outgoing, learners_next, auto_leave, .. } = conf_state;
+    MemberRoles { voters, learners, voters_outgoing, learners_next, auto_leave }
 }

@@ -1,4 +1,4 @@
-//! Every metric of a group, with its meaning. All carry the label `group`: `om` or `scm`.
+//! The metrics of a group's threads. All carry the label `group`: `om` or `scm`.
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
@@ -45,11 +45,6 @@ pub(crate) struct GroupMetrics {
     pub(crate) snapshots_installed: Counter,
     /// Times this replica began to lead.
     pub(crate) elections_won: Counter,
-}
-
-/// Pages of a state file that were read because they were not in the process's cache.
-pub(crate) fn page_reads(group: &str) -> Counter {
-    counter!("consensus_page_reads_total", "group" => group.to_owned())
 }
 
 impl GroupMetrics {

@@ -13,12 +13,12 @@ use std::path::Path;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::MemoryStore;
 use wire::message_pack;
 use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::machine::{Entry, StateMachine};
-use crate::store::MemoryStore;
 
 /// The variable that names the directory for the logs.
 const VARIABLE: &str = "FERROZONE_RECORD_LOGS";

@@ -9,30 +9,31 @@ use parking_lot::{Mutex, RwLock};
 use platform::disk::DiskIo;
 use platform::scan::ScanShare;
 use platform::{task, watch};
+use raft::eraftpb::Message;
+use store::{
+    PinnedCheckpoint, Protection, ReadView, ReceivedSnapshot, Rows, SnapshotError, SnapshotSource,
+    StateDb, StoreError, Table,
+};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 use wire::clock::steady_ns;
 use wire::group::{Member, MemberInfo, MembershipChange};
 use wire::recovery::{GroupReply, LogCursor, Position};
+use wire::status::Failure;
 
 use crate::backup::placement::BackupRegistry;
 use crate::config::GroupConfig;
-use crate::driver::{InstallRequest, SnapshotEvent};
-use crate::error::{ChangeError, ProposeError, ReadError, SnapshotError, StoreError};
-use crate::fencing::{self, PeerFencing, Probe};
-use crate::group::{GroupStatus, Leadership, Priority};
+use crate::error::{ChangeError, ProposeError, ReadError};
 use crate::history::{self, Judgement};
+use crate::leadership::reads::ReadReply;
+use crate::leadership::term_check::TermChecks;
 use crate::members::Membership;
 use crate::metrics::GroupMetrics;
-use crate::packet::{Packet, StateHashMark};
-use crate::protection::Protection;
-use crate::reads::ReadReply;
-use crate::state::snapshot::SnapshotSource;
-use crate::state::{PinnedCheckpoint, StateDb};
-use crate::store::{ReadView, Rows, Table};
-use crate::term_check::TermChecks;
+use crate::protocol::fencing::{self, PeerFencing, Probe};
+use crate::protocol::packet::{Packet, StateHashSample};
+use crate::status::{GroupStatus, Leadership};
 
-/// The phase of a group's life.
+/// The lifecycle phase of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GroupPhase {
     /// Recovering, or another replica leads.
@@ -71,7 +72,7 @@ pub(crate) enum DriverInput<R> {
     Ticks(u64, Arc<()>),
     /// Like `Ticks` for a dormant replica, whose timers do not advance.
     Upkeep(u64, Arc<()>),
-    /// Something that the raft thread looks at has changed: apply has room again, or made a
+    /// Something that the raft thread looks at has changed: apply has space again, or made a
     /// checkpoint.
     Wake,
     Stop,
@@ -84,11 +85,34 @@ pub(crate) type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
 pub(crate) type PinReply = oneshot::Sender<Result<PinnedCheckpoint, SnapshotError>>;
 
 /// The maximum number of own state hashes that are kept for comparison with peers, the newest last.
-const MARKS_MAX: usize = 4;
+const HASH_SAMPLES_MAX: usize = 4;
 
 /// A node's stamps stop the group for this many nanoseconds. It shows them again every two seconds,
 /// so taking a wrong disk out is enough.
 const CONFLICT_NS: u64 = 10_000_000_000;
+
+/// A snapshot to take over, with raft's message about it.
+pub(crate) struct InstallRequest {
+    pub(crate) message: Message,
+    pub(crate) received: ReceivedSnapshot,
+    pub(crate) reply: oneshot::Sender<Result<(), Failure>>,
+}
+
+/// The outcome of making a snapshot, or of sending it.
+pub(crate) enum SnapshotEvent {
+    Prepared(Result<Box<SnapshotSource>, SnapshotError>),
+    Sent(Result<(), Failure>),
+}
+
+/// Whether a full disk refuses a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// Refused with [`Full`](crate::ProposeError::Full) once free space is below
+    /// [`disk_free_min_bytes`](crate::GroupConfig::disk_free_min_bytes).
+    Ordinary,
+    /// Frees space, or is needed so that other commands can. May use up the reserve.
+    Freeing,
+}
 
 /// A command on its way into the log.
 pub(crate) struct Proposal<R> {
@@ -145,7 +169,7 @@ pub(crate) struct GroupShared {
     /// Signals that it is no longer dormant.
     pub(crate) resume_ticks: Arc<tokio::sync::Notify>,
     /// This replica's state hashes at the indices where all replicas note theirs.
-    marks: Mutex<Vec<StateHashMark>>,
+    hash_samples: Mutex<Vec<StateHashSample>>,
     /// This replica has no peers, so no other one could lead.
     pub(crate) alone: AtomicBool,
     pub(crate) stop_wanted: AtomicBool,
@@ -161,7 +185,7 @@ pub(crate) struct GroupShared {
     pub(crate) installed_index: AtomicU64,
     /// This node's clock was compared with its peers', and agrees.
     pub(crate) clock_is_trusted: AtomicBool,
-    /// The log was reset for a snapshot, so the state can drop its mark.
+    /// The log was reset for a snapshot, so the state can drop its installed flag.
     pub(crate) log_reset: AtomicBool,
     /// The raft thread waits until apply takes the next batch.
     pub(crate) backlogged: AtomicBool,
@@ -205,7 +229,7 @@ impl GroupShared {
             is_idle: AtomicBool::new(false),
             is_dormant: AtomicBool::new(false),
             resume_ticks: Arc::default(),
-            marks: Mutex::default(),
+            hash_samples: Mutex::default(),
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),
             applier_ended: AtomicBool::new(false),
@@ -243,7 +267,7 @@ impl GroupShared {
 
     /// Ends this replica because it is wrong. It is not opened again.
     pub(crate) fn quarantine(&self, why: &str) -> ! {
-        crate::abort::quarantine(&self.name, &*self.disk, why)
+        crate::replica::quarantine::stop_permanently(&self.name, &*self.disk, why)
     }
 
     /// Judges a position by the applied history.
@@ -343,16 +367,16 @@ impl GroupShared {
         }
     }
 
-    pub(crate) fn note_mark(&self, mark: StateHashMark) {
-        let mut marks = self.marks.lock();
-        if marks.len() == MARKS_MAX {
-            marks.remove(0);
+    pub(crate) fn note_hash_sample(&self, sample: StateHashSample) {
+        let mut hash_samples = self.hash_samples.lock();
+        if hash_samples.len() == HASH_SAMPLES_MAX {
+            hash_samples.remove(0);
         }
-        marks.push(mark);
+        hash_samples.push(sample);
     }
 
-    pub(crate) fn marks(&self) -> Vec<StateHashMark> {
-        self.marks.lock().clone()
+    pub(crate) fn hash_samples(&self) -> Vec<StateHashSample> {
+        self.hash_samples.lock().clone()
     }
 
     /// Returns a view of the newest committed batch. All readers share it until the next batch.
@@ -368,7 +392,7 @@ impl GroupShared {
 
     pub(crate) fn fresh_view(&self) -> Result<ReadView, ReadError> {
         match &*self.db.read() {
-            Some(db) => Ok(db.rows.view()?),
+            Some(db) => Ok(db.view()?),
             None => Err(ReadError::Stopped),
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use client::service::{CallError, call_om};
-use consensus::ReadView;
+use store::ReadView;
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, ENCRYPTION, FindUsers, ListEncryptionKeys, UserId, UserName,
 };

@@ -1,8 +1,8 @@
 //! Creates and deletes a bucket, and reads it, its configurations and its quota.
 
 use client::service::CallError;
-use consensus::ReadView;
 use serde_bytes::ByteBuf;
+use store::ReadView;
 use wire::om::{
     BucketInfo, CheckQuota, CreateBucket, CreateNamespaceBucket, DeleteBucket,
     DeleteNamespaceBucket, GetBucket, GetBucketConfig, Rejection,

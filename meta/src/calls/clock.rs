@@ -11,9 +11,9 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use client::service::CallError;
-use consensus::{ReadView, StoreError};
 use platform::scan::StepDeadline;
 use platform::task;
+use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;
 use wire::lifecycle::Lifecycle;

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use client::service::CallError;
-use consensus::{Priority, ReadView};
+use consensus::Priority;
+use store::ReadView;
 use wire::om::{
     AccessKeyInfo, Account, AccountEdit, BucketIntervention, ChangeAccount, ChangeEntities,
     Credential, Edit, Entity, EntityChange, EntityKind, EntityPage, FindPrincipals, FoundPrincipal,

@@ -9,9 +9,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use client::service::CallError;
-use consensus::{Priority, ReadView, StoreError};
+use consensus::Priority;
 use futures_util::future::join_all;
 use serde_bytes::ByteBuf;
+use store::{ReadView, StoreError};
 use tokio::time::{Instant, timeout_at};
 use wire::clock;
 use wire::ids::BucketId;

@@ -1,7 +1,8 @@
 //! Calls that write, delete and find keys, and that let a gateway read their blocks.
 
 use client::service::CallError;
-use consensus::{Priority, ReadView};
+use consensus::Priority;
+use store::ReadView;
 use wire::block::{BlockEntry, BlockToken, ContainerLocation};
 use wire::clock;
 use wire::names::BucketName;

@@ -29,7 +29,7 @@ mod validate;
 
 use async_trait::async_trait;
 use client::service::{CallError, OmService};
-use consensus::ReadView;
+use store::ReadView;
 use wire::call::Handler;
 use wire::om::{BucketRef, OmCall, OmReply, OmRequest, Rejection};
 

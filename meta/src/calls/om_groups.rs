@@ -5,8 +5,8 @@
 use std::cmp::Ordering;
 
 use client::service::CallError;
-use consensus::ReadView;
 use futures_util::future::join_all;
+use store::ReadView;
 use tokio::time::Instant;
 use wire::ids::OmGroupId;
 use wire::om::{

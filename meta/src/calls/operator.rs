@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use client::service::CallError;
-use consensus::{ReadView, Rows, StoreError};
+use store::{ReadView, Rows, StoreError};
 use wire::om::{LAYOUT_PAGE_ENTRIES_MAX, Rejection, VersionName};
 use wire::operator::{
     ClockReport, ContainerKeys, DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey,

@@ -39,7 +39,7 @@ impl Handle for GetReconciliation {
     ) -> Result<ReconciliationStatus, CallError> {
         // The rows are read second, so that they include all that a finished pass has freed.
         let (is_running, last_pass) = memory.reconciliation.progress();
-        let read = |view: &consensus::ReadView| {
+        let read = |view: &store::ReadView| {
             Ok(ReconciliationStatus {
                 orphans_freed: orphan::freed_count(view)?,
                 is_running,

@@ -11,7 +11,7 @@
 //! which they start does not matter.
 
 use client::service::CallError;
-use consensus::ReadView;
+use store::ReadView;
 use wire::om::{KeyOrigin, PutUser, RootKey, RootKeyIntent, Secret, SyncRootKey};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;

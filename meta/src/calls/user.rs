@@ -3,7 +3,7 @@
 //! Not here: sealing (see `seal`), rows (see `state::access`).
 
 use client::service::CallError;
-use consensus::ReadView;
+use store::ReadView;
 use wire::om::{
     FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, SignV2,
     SignedV2, SigningKey, UserInfo, UserName, account_id,

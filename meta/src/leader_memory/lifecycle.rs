@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{ReadView, StoreError};
+use store::{ReadView, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::Day;

@@ -10,7 +10,7 @@
 //! Not here: what a command does (see its `impl Apply` in the file of its topic).
 
 use bytes::Bytes;
-use consensus::StoreError;
+use store::StoreError;
 use wire::ids::{BlockId, BucketId, WriteId};
 use wire::message_pack::{self, Decoder};
 use wire::om::{

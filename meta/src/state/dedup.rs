@@ -8,7 +8,7 @@
 //! Replies are dropped once the gateway has acknowledged them. The session's low-water mark records
 //! how far, and commands below it are rejected.
 
-use consensus::StoreError;
+use store::StoreError;
 use wire::om::{Rejection, WriteContext};
 
 use crate::state::blocks::block::earlier_success;

@@ -4,9 +4,9 @@
 //! order. Numbers in row keys are therefore big-endian, and a name that is followed by other fields
 //! is escaped and terminated.
 
-use consensus::{StoreError, Table};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use store::{StoreError, Table};
 use wire::message_pack;
 
 /// Encodes a row.

@@ -1,9 +1,8 @@
 //! The state machine that consensus drives. It decodes each log entry, advances the clock and runs
 //! the command.
 
-use consensus::{
-    CommandSummary, Entry, ReadView, Restoration, StateMachine, StoreError, Table, WriteBatch,
-};
+use consensus::{CommandSummary, Entry, Restoration, StateMachine};
+use store::{ReadView, StoreError, Table, WriteBatch};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::upgrade::FeatureLevel;
 

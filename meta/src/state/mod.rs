@@ -46,9 +46,9 @@ pub(crate) mod tests;
 
 use std::ops::ControlFlow;
 
-use consensus::{RowBytes, Rows, StoreError, Table, WriteBatch};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use store::{RowBytes, Rows, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
@@ -434,7 +434,7 @@ impl Rows for Txn<'_, '_> {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut consensus::RowVisitor<'_>,
+        visit: &mut store::RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         self.batch.scan(table, from, to, visit)
     }
@@ -444,7 +444,7 @@ impl Rows for Txn<'_, '_> {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut consensus::RowVisitor<'_>,
+        visit: &mut store::RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         self.batch.scan_back(table, from, to, visit)
     }

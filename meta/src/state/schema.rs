@@ -8,7 +8,7 @@
 //!
 //! Not here: the CRC over key and value of every row (consensus adds and verifies it).
 
-use consensus::Table;
+use store::Table;
 
 use crate::state::blocks::schema::{
     BLOCK, BLOCK_REF, DELETED, LAYOUT, LEASE, LOAN, LOAN_SESSION, RETIRED, STAGED,

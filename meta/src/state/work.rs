@@ -9,10 +9,11 @@
 //!
 //! Not here: when steps run (see `workers`).
 
-use consensus::{Priority, Row, Rows, StoreError, Table};
+use consensus::Priority;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Row, Rows, StoreError, Table};
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
 use crate::state::apply::Apply;

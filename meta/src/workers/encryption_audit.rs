@@ -12,8 +12,8 @@
 use std::ops::ControlFlow;
 
 use client::service::CallError;
-use consensus::{ReadView, Rows, StoreError, Table};
 use futures_util::future::join_all;
+use store::{ReadView, Rows, StoreError, Table};
 use wire::ids::VersionId;
 use wire::om::{BatchedCall, CLUSTER_ENCRYPTION_KEY, DataKeyHolder, OpenDataKey, Rejection};
 use wire::operator::{DamagedRow, UndecryptableRows};

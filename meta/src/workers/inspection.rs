@@ -14,8 +14,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consensus::{Rows, StoreError};
 use platform::worker::{Progress, Spec, Worker};
+use store::{Rows, StoreError};
 use tokio::sync::Notify;
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, LocalId};
@@ -209,7 +209,7 @@ mod tests {
         let row_key = |container, local| {
             BlockId { container: ContainerId(container), local: LocalId(local) }.to_row_key()
         };
-        let mut store = consensus::MemoryStore::new(crate::state::schema::TABLES);
+        let mut store = store::MemoryStore::new(crate::state::schema::TABLES);
         for (container, local) in [(1, 1), (2, 1), (2, 2), (2, 3), (2, 4), (2, 7), (3, 1)] {
             let state = if local == 2 { BlockState::Freed } else { BlockState::Owned };
             store

@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use consensus::{Rows, StoreError};
 use platform::worker::{Progress, Spec, Worker};
+use store::{Rows, StoreError};
 use wire::ids::BucketId;
 use wire::om::UserId;
 use wire::status::Failure;

@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use consensus::Rows;
 use platform::worker::{Progress, Spec, Worker};
+use store::Rows;
 use tokio::sync::Notify;
 use wire::block::Replication;
 use wire::ids::{ContainerId, LeaseId};

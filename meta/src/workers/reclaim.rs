@@ -9,9 +9,9 @@
 use std::sync::Arc;
 
 use client::service::CallError;
-use consensus::Table;
 use platform::worker::{Progress, Spec, Worker};
 use serde_bytes::ByteBuf;
+use store::Table;
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::om::Rejection;
@@ -217,7 +217,7 @@ impl Worker for WorkQueue {
             let row_key = match work::next_due(&om.applied_view()?, grace, &is_marked_damaged) {
                 Ok(Some(row_key)) => row_key,
                 Ok(None) => break,
-                Err(consensus::StoreError::Corrupt { row_key, .. }) => {
+                Err(store::StoreError::Corrupt { row_key, .. }) => {
                     om.count_damaged(memory, WORK, &[row_key]);
                     continue;
                 }

@@ -25,9 +25,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use consensus::{Rows, StoreError};
 use platform::scan::StepDeadline;
 use platform::worker::{Progress, Spec, Worker};
+use store::{Rows, StoreError};
 use tokio::sync::Notify;
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, LocalId};

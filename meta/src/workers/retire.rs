@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
-use consensus::{ReadView, StoreError};
 use platform::worker::{Progress, Spec, Worker};
+use store::{ReadView, StoreError};
 use wire::ids::ContainerId;
 use wire::scm::{self, ListRetirable};
 use wire::status::Failure;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use consensus::{ReadView, StoreError};
 use futures_util::future::try_join_all;
 use platform::worker::{Progress, Spec, Worker};
+use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;
 use wire::om::UserId;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use consensus::{ReadView, StoreError};
 use platform::worker::{Progress, Spec, Worker};
+use store::{ReadView, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::BucketId;
 use wire::status::Failure;

@@ -210,8 +210,7 @@ fn check_levels(path: &Path, replicas: &[(Group, u64)]) -> anyhow::Result<()> {
 fn reject_cluster_from_files(path: &Path) -> anyhow::Result<()> {
     // Only such a file gave an incarnation to the replica that founded a group.
     let first = open_replicas(path, &[(Group::OM, 1), (Group::Scm, 1)]);
-    let mut incarnations =
-        first.iter().filter_map(|dir| consensus::summary_of(&**dir)?.incarnation);
+    let mut incarnations = first.iter().filter_map(|dir| store::summary_of(&**dir)?.incarnation);
 
     // Its nodes had `node.key` beside their credentials. They kept `contacts.json` there too, or with
     // their data if that directory was read-only.

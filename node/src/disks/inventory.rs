@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use consensus::ReplicaSummary;
 use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::{DiskIo, LOST_AND_FOUND, OpenMode};
 use platform::fs;
+use store::ReplicaSummary;
 use wire::ids::ClusterId;
 use wire::message_pack;
 use wire::recovery::{Position, Stamp};
@@ -66,8 +66,7 @@ impl MetadataInventory {
                 continue;
             }
             let is_complete = fs::exists(&dir.join(consensus::IDENTITY));
-            let summary =
-                fs::current().open_dir(&dir).ok().and_then(|io| consensus::summary_of(&*io));
+            let summary = fs::current().open_dir(&dir).ok().and_then(|io| store::summary_of(&*io));
             let summary = summary.filter(|summary| summary.cluster_id == cluster.0);
             inventory.replicas.push(FoundReplica { group, number, is_complete, summary });
         }

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::bail;
-use consensus::{GroupSurvey, PreservedRow, RecoveryPlan};
+use consensus::{PreservedRow, RecoveryPlan, RecoveryPlanner};
 use platform::disk::BlockFile;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
@@ -65,7 +65,7 @@ pub struct StoreInUse(String);
 /// What was found of one group.
 struct GroupAssessment {
     group: Group,
-    survey: GroupSurvey,
+    survey: RecoveryPlanner,
     /// `None` if only another node has a source.
     plan: Option<RecoveryPlan>,
     /// The backup on another node that reaches further: address, disk, end and time.
@@ -155,7 +155,7 @@ impl Recovery {
             .extend(all.plans().iter().map(|plan| (plan.source().to_owned(), plan.committed())));
 
         let mut preserved = all.preserved();
-        preserved.extend(chosen.iter().flat_map(GroupSurvey::preserved));
+        preserved.extend(chosen.iter().flat_map(RecoveryPlanner::preserved));
         let mut with_keys = None;
         if group == Group::OM {
             preserved.extend(sources::keys_in_archives(&self.config, &self.local).await?);

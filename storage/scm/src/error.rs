@@ -1,7 +1,8 @@
 //! The crate's errors. `ScmError` is for the operator who starts SCM. Callers get a
 //! `wire::status::Failure`.
 
-use consensus::{ProposeError, ReadError, StoreError};
+use consensus::{ProposeError, ReadError};
+use store::StoreError;
 use wire::status::{Failure, Status};
 
 /// SCM could not be opened.

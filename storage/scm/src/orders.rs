@@ -18,7 +18,7 @@
 //!
 //! Not here: deciding what becomes of replicas (`replication`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::{BlockClaim, BlockOperation, BlockToken, ReplicaLocation, TokenKey};
 use wire::erasure::Shard;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};

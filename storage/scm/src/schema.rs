@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, Table, WriteBatch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError, Table, WriteBatch};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::erasure::{CodeChoice, ErasureCode};

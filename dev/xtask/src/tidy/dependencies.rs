@@ -17,13 +17,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire", &["crc"]),
     ("platform", &["wire"]),
     ("http-client", &["wire", "platform"]),
-    ("consensus", &["crc", "wire", "platform"]),
+    ("store", &["crc", "wire", "platform"]),
+    ("consensus", &["crc", "wire", "platform", "store"]),
     ("reed-solomon", &[]),
     ("client", &["wire", "platform", "http-client", "reed-solomon"]),
     ("peers", &["wire", "platform", "consensus", "client"]),
     ("auth", &["wire"]),
-    ("scm", &["wire", "platform", "client", "consensus"]),
-    ("meta", &["wire", "platform", "client", "consensus", "auth"]),
+    ("scm", &["wire", "platform", "client", "store", "consensus"]),
+    ("meta", &["wire", "platform", "client", "store", "consensus", "auth"]),
     ("datanode", &["crc", "wire", "platform", "client", "reed-solomon"]),
     ("md5-lanes", &[]),
     (
@@ -55,6 +56,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "admin-api",
             "platform",
             "client",
+            "store",
             "consensus",
             "peers",
             "meta",
@@ -109,6 +111,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "wire",
             "platform",
             "auth",
+            "store",
             "consensus",
             "http-client",
             "meta",
@@ -123,7 +126,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("xtask", &[]),
     ("variants", &["wire", "platform", "ferrozone"]),
     ("harness", &["wire", "client", "http-client", "s3-client"]),
-    ("bench", &["wire", "client", "consensus", "scm", "s3-client", "harness", "xtask"]),
+    ("bench", &["wire", "client", "store", "consensus", "scm", "s3-client", "harness", "xtask"]),
 ];
 
 /// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.
@@ -134,7 +137,7 @@ const ALLOWED_TEST_DEPENDENCIES: &[(&str, &str)] =
 const LIBRARY_NAMES: &[(&str, &str)] = &[("md-5", "md5")];
 
 /// Crates that may open redb. The gateway and the operators' port own no data.
-const REDB_USERS: &[&str] = &["consensus", "meta", "scm", "datanode"];
+const REDB_USERS: &[&str] = &["store", "consensus", "meta", "scm", "datanode"];
 
 /// Returns all findings about dependencies.
 pub(super) fn check(workspace: &Workspace) -> Result<Findings> {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 use serde::{Deserialize, Serialize};
+use store::open_as_stored;
 use uuid::Uuid;
 use wire::clock::{self, UnixMs};
 use wire::message_pack;
@@ -25,7 +26,6 @@ use wire::recovery::{LogCursor, LoggedEntry, Position};
 use super::SnapshotReader;
 use crate::error::RestoreError;
 use crate::history;
-use crate::log::open_as_stored;
 
 pub(crate) const SNAPSHOT: &str = "snapshot";
 pub(crate) const ENTRIES: &str = "entries";

@@ -14,6 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use platform::bulkhead::run_detached;
 use platform::disk::{BlockFile, DiskIo};
+use store::{Marker, SCRUB_DONE, is_full, remove_if_present, with_causes};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 use wire::clock::{self, UnixMs};
@@ -23,11 +24,8 @@ use wire::status::{Failure, Status};
 
 use super::files::{BackupDir, SNAPSHOT_NEW, SnapshotInfo};
 use super::{SnapshotReader, read_preface};
-use crate::abort::with_causes;
 use crate::error::RestoreError;
-use crate::fencing::random_id;
-use crate::notes::{Note, SCRUB_DONE, remove_if_present};
-use crate::space::is_full;
+use crate::protocol::fencing::random_id;
 
 /// Time between two requests for entries. With its sync, an entry is durable within two seconds.
 pub const BACKUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -160,7 +158,7 @@ impl BackupFollower {
         Ok(())
     }
 
-    /// Fetches the new entries, and takes a step of a snapshot or a scrub. `room_bytes` is the size
+    /// Fetches the new entries, and takes a step of a snapshot or a scrub. `space_bytes` is the size
     /// of the state, and the second number what else must stay free on the disk.
     ///
     /// # Errors
@@ -168,13 +166,13 @@ impl BackupFollower {
     pub async fn step(
         &mut self,
         leader: &dyn GroupService,
-        room_bytes: (u64, u64),
+        space_bytes: (u64, u64),
     ) -> Result<BackupStep, Failure> {
         self.open().await?;
         let is_busy = self.state.as_ref().is_some_and(|state| state.job.is_some());
         if !is_busy || self.asked_at.is_none_or(|at| at.elapsed() >= BACKUP_INTERVAL) {
             match self.follow(leader).await? {
-                BackupStep::Rest => self.check_space(room_bytes).await?,
+                BackupStep::Rest => self.check_space(space_bytes).await?,
                 step => return Ok(step),
             }
         }
@@ -225,7 +223,7 @@ impl BackupFollower {
         let check = move |state: &mut BackupState, config: &BackupConfig| {
             let BackupState { dir, job, scrubbed_ms } = state;
             let kept_bytes = config.free_min_bytes + config.segment_bytes + kept_bytes;
-            let Some(spare_bytes) = dir.disk.space()?.available.checked_sub(kept_bytes) else {
+            let Some(surplus_bytes) = dir.disk.space()?.available.checked_sub(kept_bytes) else {
                 if dir.snapshot.is_some() || job.take().is_some() {
                     tracing::warn!(
                         dir = dir.disk.name(),
@@ -241,11 +239,11 @@ impl BackupFollower {
             let is_due =
                 whole.is_none_or(|it| dir.log_bytes > config.segment_bytes.max(it.bytes / 10));
             // One segment more than is needed, so that the new snapshot is not given up at once.
-            let has_room = spare_bytes >= state_bytes + config.segment_bytes;
+            let has_space = surplus_bytes >= state_bytes + config.segment_bytes;
             let scrub_age = Duration::from_millis(clock::now_ms().abs_diff(*scrubbed_ms));
             match whole {
                 _ if job.is_some() => return Ok(true),
-                _ if is_due && has_room && may_begin => {
+                _ if is_due && has_space && may_begin => {
                     *job =
                         Some(BackupJob::Fetching { transfer: random_id(), piece: 0, file: None });
                 }
@@ -256,7 +254,7 @@ impl BackupFollower {
                 }
                 _ => {}
             }
-            Ok(has_room)
+            Ok(has_space)
         };
         match self.on_disk(check).await.map_err(|error| self.fail(&error))? {
             false => self.reason = ProtectionState::NoSpace,
@@ -343,7 +341,7 @@ impl BackupState {
     fn read(config: &BackupConfig) -> std::io::Result<Self> {
         remove_if_present(&*config.disk, SNAPSHOT_NEW)?;
         let dir = BackupDir::read(Arc::clone(&config.disk), config.cluster_id)?;
-        let noted = Note::read(&*config.disk, SCRUB_DONE)?.unwrap_or_default().numbers[0];
+        let noted = Marker::read(&*config.disk, SCRUB_DONE)?.unwrap_or_default().numbers[0];
         let scrubbed_ms = dir.snapshot.as_ref().map_or(0, |it| it.taken_ms).max(noted);
         Ok(Self { dir, job: None, scrubbed_ms })
     }
@@ -412,7 +410,7 @@ impl BackupState {
                 if job.is_none() {
                     *scrubbed_ms = clock::now_ms();
                     let reason = "the last scrub ended".to_owned();
-                    Note { numbers: [*scrubbed_ms, 0], reason }.write(&*dir.disk, SCRUB_DONE)?;
+                    Marker { numbers: [*scrubbed_ms, 0], reason }.write(&*dir.disk, SCRUB_DONE)?;
                 }
                 return Ok(BackupStep::Rest);
             }

@@ -1,17 +1,17 @@
 //! Admission control on a disk that fills up: which commands are refused, and which replica leads.
 //!
-//! * A **leader** takes a command only if its own disk and those of a quorum have room. If a quorum
-//!   without it has more room, it hands leadership over to a voter of that quorum. Until that voter
+//! * A **leader** takes a command only if its own disk and those of a quorum have space. If a quorum
+//!   without it has more space, it hands leadership over to a voter of that quorum. Until that voter
 //!   leads, callers have to retry.
 //! * A **follower** takes the entries that are certain to fit, and acknowledges these. The rest
-//!   comes again with the leader's next heartbeat, until there is room. With its reserve used up it
+//!   comes again with the leader's next heartbeat, until there is space. With its reserve used up it
 //!   takes the commands that were under way, and after that only entries that begin a term or
 //!   change the membership.
 //! * **All** keep some of the log for terms and votes. Without these there is no leader, so no
 //!   space could be freed.
 //!
-//! A leader learns of its peers' room from the head of each packet. It goes on committing with the
-//! voters that have room. A voter that was full for long gets a snapshot, like any other that was
+//! A leader learns of its peers' space from the head of each packet. It goes on committing with the
+//! voters that have space. A voter that was full for long gets a snapshot, like any other that was
 //! away.
 //!
 //! Invariants:
@@ -19,21 +19,23 @@
 //!   would meet the same disk.
 //! * A message is shortened only at its end, so the leader might have sent it like that.
 //!
-//! Not here: what is free (see `space`), which records fit (see `log`).
+//! Not here: what is free (see `store`), which records fit (see `log`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raft::RawNode;
 use raft::eraftpb::{EntryType, Message, MessageType};
+use store::{Admission, SpaceReserve};
 
 use super::Driver;
 use crate::config::COMMAND_BYTES_MAX;
 use crate::history;
-use crate::log::entry_record_size;
-use crate::space::{Admission, SpaceReserve};
+use crate::log::storage::LogStore;
+use crate::log::{Log, entry_record_size};
 
 /// Ticks that a leader with a full disk waits before it looks for another. It needs them to learn
-/// its peers' room.
+/// its peers' space.
 const LEADS_TICKS_MIN: u64 = 10;
 
 /// Ticks between two attempts to hand leadership over, so that equally full replicas do not pass it
@@ -44,7 +46,7 @@ const TRANSFER_BACKOFF_TICKS: u64 = 50;
 const TRANSFER_LAG_MAX: u64 = 4096;
 
 /// With fewer bytes of log than this, beyond what is kept for terms, a replica reports that it has
-/// no room. This is the longest command, so that a replica that reports room can take any command.
+/// no space. This is the longest command, so that a replica that reports space can take any command.
 const APPEND_HEADROOM_BYTES: u64 = COMMAND_BYTES_MAX as u64;
 
 /// The maximum bytes of commands in one append. It bounds how long the first one waits.
@@ -61,11 +63,11 @@ pub(crate) struct AdmissionControl {
     /// Size of the log's current segment. The limits of the log are shares of it.
     pub(super) segment_bytes: u64,
     /// Bytes of free space beyond the minimum, at the last check.
-    pub(super) spare_bytes: u64,
+    pub(super) surplus_bytes: u64,
     /// What the disk's free space allowed at the last check.
     disk: Admission,
     is_unknown: bool,
-    /// The same, with the log's room counted too.
+    /// The same, with the log's space counted too.
     own: Admission,
     /// What peers reported of theirs.
     peers: BTreeMap<u64, Admission>,
@@ -84,7 +86,7 @@ impl AdmissionControl {
             reserve,
             free_min,
             segment_bytes,
-            spare_bytes: u64::MAX,
+            surplus_bytes: u64::MAX,
             disk: Admission::All,
             is_unknown: false,
             own: Admission::All,
@@ -114,7 +116,7 @@ impl AdmissionControl {
         APPEND_HEADROOM_BYTES.min(self.segment_bytes / 16)
     }
 
-    /// Returns which commands this replica has room for.
+    /// Returns which commands this replica has space for.
     pub(super) fn own(&self) -> Admission {
         self.own
     }
@@ -140,7 +142,7 @@ impl AdmissionControl {
         match self.reserve.admission(self.free_min) {
             Ok((found, free)) => {
                 (self.disk, self.is_unknown) = (found, false);
-                self.spare_bytes = free.saturating_sub(self.free_min);
+                self.surplus_bytes = free.saturating_sub(self.free_min);
             }
             Err(error) if !self.is_unknown => {
                 tracing::warn!(group, %error, "cannot check the disk's free space");
@@ -148,6 +150,56 @@ impl AdmissionControl {
             }
             Err(_) => {}
         }
+    }
+
+    /// Returns whether the log cannot grow although the disk has free space. Clients do not
+    /// retry if they are told that the disk is full.
+    pub(super) fn is_log_faulted(&self, log: &dyn Log) -> bool {
+        self.disk == Admission::All && log.is_faulted()
+    }
+
+    /// Returns how many of an append's entries are certain to fit, including those that the log
+    /// already holds.
+    fn count_that_fit(&mut self, node: &mut RawNode<LogStore>, message: &Message) -> usize {
+        let raft_log = &node.raft.raft_log;
+        let last = raft_log.last_index();
+        let is_held = |index: u64, term: u64| {
+            index <= last && raft_log.term(index).is_ok_and(|found| found == term)
+        };
+        let held =
+            message.entries.iter().take_while(|entry| is_held(entry.index, entry.term)).count();
+
+        let is_used_up = self.is_used_up();
+        let log = node.mut_store().log_mut();
+        let mut bytes = self.unpersisted_bytes;
+        let mut count = held;
+        for entry in message.entries.iter().skip(held) {
+            let size = entry_record_size(entry.data.len() + entry.context.len());
+            // Entries that begin a term or change the membership are short. Without them no read is
+            // answered, and a full replica cannot be removed.
+            let is_command = entry.get_entry_type() == EntryType::EntryNormal
+                && !entry.data.is_empty()
+                && history::leader_of(&entry.data).is_none();
+            // An election after it must find space too.
+            let keep = if is_command {
+                self.election_reserve_bytes()
+            } else {
+                entry_record_size(SHORT_ENTRY_BYTES)
+            };
+
+            let is_late = is_command && is_used_up;
+            if (is_late && size > self.late_bytes_left) || !log.admit(bytes + size, keep) {
+                break;
+            }
+            if is_late {
+                self.late_bytes_left -= size;
+            }
+            bytes += size;
+            count += 1;
+        }
+
+        self.unpersisted_bytes = bytes;
+        count
     }
 }
 
@@ -189,7 +241,7 @@ impl<R: Send + 'static> Driver<R> {
             Admission::All => {
                 tracing::info!(group, "the disk has free space again: accepting all commands")
             }
-            _ if self.is_log_faulted() => {
+            _ if self.admission.is_log_faulted(self.node.store().log()) => {
                 tracing::error!(group, "cannot create a log segment: this replica rejects writes");
             }
             Admission::FreeingOnly => {
@@ -204,14 +256,8 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Returns whether the log cannot grow although the disk has free space. Clients do not
-    /// retry if they are told that the disk is full.
-    pub(super) fn is_log_faulted(&self) -> bool {
-        self.admission.disk == Admission::All && self.node.store().log().is_faulted()
-    }
-
-    /// Returns the most that a quorum of the answering replicas has room for, whichever of them
-    /// leads. If too few answer, it is this replica's own room.
+    /// Returns the most that a quorum of the answering replicas has space for, whichever of them
+    /// leads. If too few answer, it is this replica's own space.
     pub(super) fn quorum_admission(&self) -> Admission {
         let own = self.admission.own;
         if own == Admission::All
@@ -231,7 +277,7 @@ impl<R: Send + 'static> Driver<R> {
         of_quorum.unwrap_or(own)
     }
 
-    /// Returns whether a replica is known to lack room for commands that take space.
+    /// Returns whether a replica is known to lack space for commands that take space.
     pub(super) fn is_full(&self, raft_id: u64) -> bool {
         match raft_id == self.node.raft.id {
             true => self.admission.own != Admission::All,
@@ -246,7 +292,7 @@ impl<R: Send + 'static> Driver<R> {
         )
     }
 
-    /// Asks another voter to lead, if a quorum without this leader has more room or is much faster.
+    /// Asks another voter to lead, if a quorum without this leader has more space or is much faster.
     pub(super) fn transfer_if_unfit(&mut self) {
         let is_settled = self.now >= self.leads_since + LEADS_TICKS_MIN
             && self.now >= self.admission.next_transfer_tick;
@@ -306,14 +352,14 @@ impl<R: Send + 'static> Driver<R> {
         self.has_space_for(0)
     }
 
-    /// Returns whether an entry of this size is certain to fit, if it may use all room that is
+    /// Returns whether an entry of this size is certain to fit, if it may use all space that is
     /// kept.
     pub(super) fn has_space_for(&mut self, bytes: usize) -> bool {
         let size = entry_record_size(SHORT_ENTRY_BYTES + bytes);
         self.node.mut_store().log_mut().admit(self.admission.unpersisted_bytes + size, 0)
     }
 
-    /// Gives raft a peer's message, or as much of it as the log has room for.
+    /// Gives raft a peer's message, or as much of it as the log has space for.
     pub(super) fn receive_what_fits(&mut self, mut message: Message) {
         if !self.has_space_for_election() {
             // Take only what is answered without a record: a heartbeat of this term.
@@ -334,7 +380,7 @@ impl<R: Send + 'static> Driver<R> {
         }
 
         while is_append && !message.entries.is_empty() {
-            let count = self.count_that_fit(&message);
+            let count = self.admission.count_that_fit(&mut self.node, &message);
             if count == message.entries.len() {
                 break;
             }
@@ -343,7 +389,7 @@ impl<R: Send + 'static> Driver<R> {
                 break;
             }
 
-            // The log may have room for the rest once it holds what came before.
+            // The log may have space for the rest once it holds what came before.
             if count > 0 {
                 let (first, rest) = split(message, count);
                 self.step_raft(first);
@@ -352,51 +398,6 @@ impl<R: Send + 'static> Driver<R> {
             self.process_readies();
         }
         self.step_raft(message);
-    }
-
-    /// Returns how many of an append's entries are certain to fit, including those that the log
-    /// already holds.
-    fn count_that_fit(&mut self, message: &Message) -> usize {
-        let raft_log = &self.node.raft.raft_log;
-        let last = raft_log.last_index();
-        let is_held = |index: u64, term: u64| {
-            index <= last && raft_log.term(index).is_ok_and(|found| found == term)
-        };
-        let held =
-            message.entries.iter().take_while(|entry| is_held(entry.index, entry.term)).count();
-
-        let is_used_up = self.admission.is_used_up();
-        let log = self.node.mut_store().log_mut();
-        let mut bytes = self.admission.unpersisted_bytes;
-        let mut count = held;
-        for entry in message.entries.iter().skip(held) {
-            let size = entry_record_size(entry.data.len() + entry.context.len());
-            // Entries that begin a term or change the membership are short. Without them no read is
-            // answered, and a full replica cannot be removed.
-            let is_command = entry.get_entry_type() == EntryType::EntryNormal
-                && !entry.data.is_empty()
-                && history::leader_of(&entry.data).is_none();
-            // An election after it must find room too.
-            let keep = if is_command {
-                self.admission.election_reserve_bytes()
-            } else {
-                entry_record_size(SHORT_ENTRY_BYTES)
-            };
-
-            let is_late = is_command && is_used_up;
-            if (is_late && size > self.admission.late_bytes_left) || !log.admit(bytes + size, keep)
-            {
-                break;
-            }
-            if is_late {
-                self.admission.late_bytes_left -= size;
-            }
-            bytes += size;
-            count += 1;
-        }
-
-        self.admission.unpersisted_bytes = bytes;
-        count
     }
 }
 

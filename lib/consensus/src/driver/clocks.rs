@@ -21,7 +21,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
 
-use super::Driver;
+use crate::members::Membership;
+use crate::shared::GroupShared;
 
 /// The maximum difference in milliseconds at which this clock is trusted.
 const SKEW_MAX_MS: u64 = 30_000;
@@ -129,23 +130,20 @@ impl PeerClocks {
             count => middle((count - 1) / 2).min(middle(count / 2)),
         }
     }
-}
 
-impl<R: Send + 'static> Driver<R> {
     /// Compares clocks, and logs once when this one is off.
-    pub(super) fn compare_clocks(&mut self) {
-        let members = &self.membership;
-        self.clocks.peers.retain(|peer, _| members.contains(*peer));
+    pub(super) fn compare(&mut self, members: &Membership, now: u64, shared: &GroupShared) {
+        self.peers.retain(|peer, _| members.contains(*peer));
         let steady_ms = (wire::clock::steady_ns() / 1_000_000) as i64;
-        self.clocks.note_own((wire::clock::now_ms() as i64).wrapping_sub(steady_ms));
+        self.note_own((wire::clock::now_ms() as i64).wrapping_sub(steady_ms));
 
-        let off_ms = self.clocks.off_ms(self.now);
+        let off_ms = self.off_ms(now);
         let is_skewed = off_ms > SKEW_MAX_MS;
-        let is_compared = self.clocks.is_compared(members.is_alone(self.node.raft.id));
-        self.shared.clock_is_trusted.store(is_compared && !is_skewed, Ordering::Release);
+        let is_compared = self.is_compared(members.is_alone(shared.raft_id));
+        shared.clock_is_trusted.store(is_compared && !is_skewed, Ordering::Release);
 
-        if std::mem::replace(&mut self.clocks.is_skewed, is_skewed) != is_skewed {
-            let group = &self.shared.name;
+        if std::mem::replace(&mut self.is_skewed, is_skewed) != is_skewed {
+            let group = &shared.name;
             if is_skewed {
                 tracing::error!(
                     group,

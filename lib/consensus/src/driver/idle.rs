@@ -20,9 +20,9 @@
 use std::sync::atomic::Ordering;
 
 use raft::StateRole;
+use store::Admission;
 
 use super::Driver;
-use crate::space::Admission;
 
 /// Ticks without activity after which a replica may be idle. This covers the announcements of a new
 /// process and the timeout of a fencing probe, which need single ticks.
@@ -45,10 +45,10 @@ impl<R: Send + 'static> Driver<R> {
     /// Does what a dormant replica needs in place of `skipped` ticks.
     pub(super) fn upkeep(&mut self, skipped: u64) {
         self.log_scrub.advance(skipped);
-        self.scrub_log();
+        self.log_scrub.step(self.now, &mut self.node, &self.shared);
         self.update_admission();
         self.check_stamps();
-        self.compare_clocks();
+        self.clocks.compare(&self.membership, self.now, &self.shared);
         self.publish_members();
         self.publish_idleness(self.now);
     }

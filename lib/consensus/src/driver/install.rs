@@ -4,7 +4,7 @@
 //! ```text
 //!  raft steps its message --> a Ready with the snapshot --> apply renames the file and opens it
 //!      --> the log is reset, term and vote stay --> durable --> raft's responses leave
-//!      --> the mark is removed
+//!      --> the installed flag is removed
 //! ```
 //!
 //! Raft decides whether the snapshot is useful. If not, it is dropped with its file. From its Ready
@@ -12,33 +12,26 @@
 //! long as apply needs for its inbox.
 //!
 //! Invariants:
-//! * The state file is renamed, with its mark, before the log is reset. The mark is removed after
+//! * The state file is renamed, with its installed flag, before the log is reset. The installed flag is removed after
 //!   that. So after a crash at any step, a start finds a state and what the log has to become (see
 //!   `group::open`).
 //! * Committed entries that were not applied are dropped, because the snapshot holds them. Their
 //!   proposers get `Unknown`.
 //!
-//! Not here: receiving (see `incoming`), the file (see `state::snapshot`).
+//! Not here: receiving (see `group::incoming`), the file (see `store::SnapshotSource`).
 
 use std::sync::atomic::Ordering;
 
 use raft::Ready;
-use raft::eraftpb::Message;
+use store::ReceivedSnapshot;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 use wire::status::{Failure, Status};
 
 use super::Driver;
 use crate::apply::ApplyInput;
-use crate::members::Membership;
-use crate::state::snapshot::ReceivedSnapshot;
-
-/// A snapshot to take over, with raft's message about it.
-pub(crate) struct InstallRequest {
-    pub(crate) message: Message,
-    pub(crate) received: ReceivedSnapshot,
-    pub(crate) reply: oneshot::Sender<Result<(), Failure>>,
-}
+use crate::members::{Membership, conf_state_of};
+use crate::shared::InstallRequest;
 
 /// A snapshot that raft has accepted.
 pub(super) struct PendingInstall {
@@ -67,7 +60,7 @@ impl<R: Send + 'static> Driver<R> {
         let progress = received.progress();
         let (index, term) = (progress.applied_index, progress.applied_term);
         let membership =
-            Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
+            Membership::new(conf_state_of(&progress.roles), &progress.members, &progress.former);
 
         self.routes.note_contact(message.from, self.now);
         if let Err(error) = self.node.step(message) {
@@ -82,7 +75,7 @@ impl<R: Send + 'static> Driver<R> {
 
         let ready = self.node.ready();
         self.outbox.clear();
-        self.orphans.retain(|(lost, _), _| *lost > index);
+        self.pending.drop_orphans_through(index);
         let received = Some(Box::new(received));
         self.installing = Some(PendingInstall { ready, index, term, membership, received, reply });
     }
@@ -91,7 +84,7 @@ impl<R: Send + 'static> Driver<R> {
     pub(super) fn poll_install(&mut self) -> bool {
         let Some(installing) = &mut self.installing else { return false };
         if let Some(received) = installing.received.take() {
-            // Ask to be woken, then try. Otherwise room that appears in between would wake nothing.
+            // Ask to be woken, then try. Otherwise space that appears in between would wake nothing.
             self.shared.backlogged.store(true, Ordering::Release);
             let apply = self.apply.as_ref().expect("a snapshot is refused once the end has begun");
             match apply.try_send(ApplyInput::Install(received)) {
@@ -123,7 +116,7 @@ impl<R: Send + 'static> Driver<R> {
 
         self.membership = membership;
         self.adopt_membership();
-        self.marks.clear();
+        self.state_hashes.clear();
         self.advance(ready);
 
         self.shared.metrics.snapshots_installed.increment(1);

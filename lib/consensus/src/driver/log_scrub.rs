@@ -10,9 +10,11 @@
 use std::sync::atomic::Ordering;
 
 use platform::disk::is_process_error;
+use raft::RawNode;
 
-use super::Driver;
 use crate::error::LogError;
+use crate::log::storage::LogStore;
+use crate::shared::GroupShared;
 
 /// Ticks between two steps. Each is one small read, which delays a command like one more sync.
 const STEP_TICKS: u64 = 10;
@@ -48,51 +50,54 @@ impl LogScrub {
     pub(super) fn is_busy(&self) -> bool {
         self.pass.is_some() || self.drop_through.is_some()
     }
-}
 
-impl<R: Send + 'static> Driver<R> {
     /// Takes the next step of the scrub if it is due.
-    pub(super) fn scrub_log(&mut self) {
-        if self.now < self.log_scrub.due || self.log_scrub.drop_through.is_some() {
+    pub(super) fn step(&mut self, now: u64, node: &mut RawNode<LogStore>, shared: &GroupShared) {
+        if now < self.due || self.drop_through.is_some() {
             return;
         }
-        self.log_scrub.due = self.now + STEP_TICKS;
+        self.due = now + STEP_TICKS;
 
         // Applied entries are durable, and are never cut.
-        let log = self.node.store().log();
-        let applied = self.node.raft.raft_log.applied.min(log.last_index());
-        let (next, end) = self.log_scrub.pass.unwrap_or((0, applied + 1));
+        let log = node.store().log();
+        let applied = node.raft.raft_log.applied.min(log.last_index());
+        let (next, end) = self.pass.unwrap_or((0, applied + 1));
         let (next, end) = (next.max(log.first_index()), end.min(applied + 1));
         if next >= end {
-            self.log_scrub.pass = None;
-            self.log_scrub.due = self.now.saturating_add(self.log_scrub.interval_ticks);
+            self.pass = None;
+            self.due = now.saturating_add(self.interval_ticks);
             return;
         }
 
         match log.scrub(next, end) {
-            Ok(next) => self.log_scrub.pass = Some((next, end)),
+            Ok(next) => self.pass = Some((next, end)),
             // This says nothing about the file, so the step is repeated.
             Err(LogError::Io { source, .. }) if is_process_error(&source) => {}
-            Err(error) => self.drop_corrupt_entries(&error),
+            Err(error) => self.drop_corrupt_entries(&error, node, shared),
         }
     }
 
-    fn drop_corrupt_entries(&mut self, error: &LogError) {
-        if !std::mem::replace(&mut self.log_scrub.has_warned, true) {
+    fn drop_corrupt_entries(
+        &mut self,
+        error: &LogError,
+        node: &mut RawNode<LogStore>,
+        shared: &GroupShared,
+    ) {
+        if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!(
-                group = %self.shared.name,
+                group = %shared.name,
                 %error,
                 "the Raft log is corrupt. Nothing is lost, and the affected segments will be \
                  discarded. Check the disk"
             );
         }
         // Without a spare segment, a later step finds the corruption again.
-        if self.node.has_ready() || !self.node.mut_store().roll_early() {
+        if node.has_ready() || !node.mut_store().roll_early() {
             return;
         }
 
-        self.log_scrub.has_warned = false;
-        self.log_scrub.drop_through = Some(self.node.store().log().last_index());
-        self.shared.checkpoint_wanted.store(true, Ordering::Release);
+        self.has_warned = false;
+        self.drop_through = Some(node.store().log().last_index());
+        shared.checkpoint_wanted.store(true, Ordering::Release);
     }
 }

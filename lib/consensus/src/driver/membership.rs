@@ -25,11 +25,11 @@ use wire::group::{Member, MemberInfo, MemberRole, MembershipChange};
 
 use super::Driver;
 use crate::error::ChangeError;
+use crate::leadership::term_check::TermView;
+use crate::log::storage::LogStore;
 use crate::members::{Membership, single};
-use crate::packet::PacketHead;
+use crate::protocol::packet::PacketHead;
 use crate::shared::ChangeReply;
-use crate::storage::LogStore;
-use crate::term_check::TermView;
 
 /// The maximum number of entries that a learner may be behind when it is promoted.
 const PROMOTE_LAG_MAX: u64 = 1000;
@@ -391,7 +391,7 @@ impl<R: Send + 'static> Driver<R> {
         let (raft, roles) = (&self.node.raft, &self.membership.conf_state);
         let peers =
             infos.iter().filter(|it| it.role == MemberRole::Voter && it.member.raft_id != raft.id);
-        let head = |member| PacketHead { marks: Vec::new(), ..self.head_to(member) };
+        let head = |member| PacketHead { hash_samples: Vec::new(), ..self.head_to(member) };
         self.shared.term_checks.publish(TermView {
             published_ns: wire::clock::steady_ns(),
             term: raft.term,

@@ -9,9 +9,9 @@
 use wire::group::Member;
 
 use super::Driver;
-use crate::fencing::Probe;
-use crate::packet::encode;
 use crate::peer::Lane;
+use crate::protocol::fencing::Probe;
+use crate::protocol::packet::encode;
 
 /// Ticks after its start during which a replica announces itself. This is longer than other
 /// replicas need to verify it.
@@ -58,10 +58,10 @@ impl<R: Send + 'static> Driver<R> {
 
     pub(super) fn send_empty(&self, member: &Member, probe: u64, probe_response: u64) {
         let Some(transport) = &self.config.transport else { return };
-        let head = crate::packet::PacketHead {
+        let head = crate::protocol::packet::PacketHead {
             probe,
             probe_response,
-            marks: Vec::new(),
+            hash_samples: Vec::new(),
             ..self.head_to(member)
         };
         for packet in encode(&head, &[]) {

@@ -25,7 +25,7 @@ pub(super) struct LogRetention {
 impl<R: Send + 'static> Driver<R> {
     /// Returns the index up to which the log may be recycled, and notes what peers need.
     pub(super) fn recyclable(&mut self, checkpoint: u64) -> u64 {
-        // The recycled segments may be the room that is missing. Peers that are behind then get a
+        // The recycled segments may be the space that is missing. Peers that are behind then get a
         // snapshot.
         let log = self.node.store().log();
         if log.is_short_of(self.admission.log_reserve_bytes())
@@ -40,7 +40,9 @@ impl<R: Send + 'static> Driver<R> {
             let bytes = log.bytes_after(after);
             // The last segment stays anyway.
             let extra = bytes.saturating_sub(self.admission.segment_bytes);
-            after + 1 >= log.first_index() && bytes <= limit && extra <= self.admission.spare_bytes
+            after + 1 >= log.first_index()
+                && bytes <= limit
+                && extra <= self.admission.surplus_bytes
         };
 
         // A replica without peers only waits for its own election.

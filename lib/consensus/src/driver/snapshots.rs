@@ -13,7 +13,7 @@
 //! * One snapshot per peer, [`TRANSFERS_MAX`] in all, each read piece by piece.
 //! * Every end is reported to raft. Without a report raft would never send to that peer again.
 //!
-//! Not here: the stream's bytes (see `state::snapshot`), taking one in (see `install`, `incoming`).
+//! Not here: the stream's bytes (see `store::SnapshotSource`), taking one in (see `install`, `incoming`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,15 +22,15 @@ use std::sync::atomic::Ordering;
 use platform::scan::ScanSpeed;
 use platform::task::JoinHandle;
 use raft::eraftpb::{Message, SnapshotMetadata};
-use raft::{ProgressState, SnapshotStatus};
+use raft::{ProgressState, RawNode, SnapshotStatus};
+use store::{SnapshotError, SnapshotSource, fatal};
 use wire::status::{Failure, Status};
 
 use super::Driver;
-use crate::abort::fatal;
-use crate::error::SnapshotError;
-use crate::packet::encode_call;
-use crate::shared::DriverInput;
-use crate::state::snapshot::SnapshotSource;
+use crate::log::storage::LogStore;
+use crate::members::conf_state_of;
+use crate::protocol::packet::encode_call;
+use crate::shared::{DriverInput, SnapshotEvent};
 
 /// The maximum number of snapshots under way. Each pins pages of the state file and reads at the
 /// disk's speed.
@@ -90,12 +90,6 @@ struct SnapshotBackoff {
     reason: String,
 }
 
-/// The outcome of making a snapshot, or of sending it.
-pub(crate) enum SnapshotEvent {
-    Prepared(Result<Box<SnapshotSource>, SnapshotError>),
-    Sent(Result<(), Failure>),
-}
-
 impl SnapshotTransfers {
     /// Returns the lowest index that a snapshot on its way, or a peer that catches up, has reached.
     pub(super) fn oldest_index(&self) -> Option<u64> {
@@ -130,6 +124,54 @@ impl SnapshotTransfers {
         let ticks = (before * 2).clamp(BACKOFF_TICKS_MIN, BACKOFF_TICKS_MAX);
         self.backoffs.insert(to, SnapshotBackoff { until: now + ticks, ticks, reason });
     }
+
+    fn next_transfer_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn note_prepared(
+        &mut self,
+        node: &mut RawNode<LogStore>,
+        to: u64,
+        source: Box<SnapshotSource>,
+        now: u64,
+    ) {
+        let head = source.head();
+        let roles = &head.roles;
+        let has_peer = [&roles.voters, &roles.learners, &roles.voters_outgoing]
+            .iter()
+            .any(|ids| ids.contains(&to));
+        // Apply may lag behind the entry that added the peer. The peer would refuse a snapshot from
+        // before it.
+        if !has_peer || head.applied_index + 1 < node.store().log().first_index() {
+            self.by_peer.remove(&to);
+            return;
+        }
+
+        let metadata = SnapshotMetadata {
+            index: head.applied_index,
+            term: head.applied_term,
+            conf_state: Some(conf_state_of(roles)).into(),
+            ..SnapshotMetadata::default()
+        };
+        node.mut_store().snapshot_requests().prepared.insert(to, metadata);
+        if let Some(transfer) = self.by_peer.get_mut(&to) {
+            transfer.index = source.head().applied_index;
+            transfer.stage = TransferStage::Prepared(source, now + PREPARED_TIMEOUT_TICKS);
+        }
+    }
+
+    /// Stops all snapshots, because this replica no longer leads, and they would be refused at
+    /// their end.
+    pub(super) fn abort_all(&mut self, node: &mut RawNode<LogStore>) {
+        for (_, transfer) in std::mem::take(&mut self.by_peer) {
+            transfer.task.abort();
+        }
+        self.backoffs.clear();
+        self.catching_up.clear();
+        *node.mut_store().snapshot_requests() = Default::default();
+    }
 }
 
 impl<R: Send + 'static> Driver<R> {
@@ -153,7 +195,7 @@ impl<R: Send + 'static> Driver<R> {
 
     fn make_snapshot(&mut self, to: u64) {
         let (shared, cluster_id) = (Arc::clone(&self.shared), self.config.cluster_id);
-        let number = self.next_transfer_number();
+        let number = self.snapshots.next_transfer_number();
         let inbox = self.inbox.clone();
 
         let task = self.config.spawner.spawn(async move {
@@ -181,18 +223,15 @@ impl<R: Send + 'static> Driver<R> {
         );
     }
 
-    fn next_transfer_number(&mut self) -> u64 {
-        self.snapshots.last_number += 1;
-        self.snapshots.last_number
-    }
-
     pub(super) fn on_snapshot_event(&mut self, to: u64, number: u64, event: SnapshotEvent) {
         // The outcome of a snapshot that was given up no longer matters.
         if self.snapshots.by_peer.get(&to).is_none_or(|transfer| transfer.number != number) {
             return;
         }
         match event {
-            SnapshotEvent::Prepared(Ok(source)) => self.note_prepared(to, source),
+            SnapshotEvent::Prepared(Ok(source)) => {
+                self.snapshots.note_prepared(&mut self.node, to, source, self.now)
+            }
             SnapshotEvent::Prepared(Err(error)) => {
                 if !self.shared.stop_wanted.load(Ordering::Acquire) {
                     fatal(&self.shared.name, "cannot read the state for a snapshot", &error);
@@ -200,32 +239,6 @@ impl<R: Send + 'static> Driver<R> {
                 self.snapshots.by_peer.remove(&to);
             }
             SnapshotEvent::Sent(outcome) => self.note_sent(to, outcome),
-        }
-    }
-
-    fn note_prepared(&mut self, to: u64, source: Box<SnapshotSource>) {
-        let head = source.head();
-        let conf_state = &head.conf_state;
-        let has_peer = [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing]
-            .iter()
-            .any(|ids| ids.contains(&to));
-        // Apply may lag behind the entry that added the peer. The peer would refuse a snapshot from
-        // before it.
-        if !has_peer || head.applied_index + 1 < self.node.store().log().first_index() {
-            self.snapshots.by_peer.remove(&to);
-            return;
-        }
-
-        let metadata = SnapshotMetadata {
-            index: head.applied_index,
-            term: head.applied_term,
-            conf_state: Some(conf_state.clone()).into(),
-            ..SnapshotMetadata::default()
-        };
-        self.node.mut_store().snapshot_requests().prepared.insert(to, metadata);
-        if let Some(transfer) = self.snapshots.by_peer.get_mut(&to) {
-            transfer.index = source.head().applied_index;
-            transfer.stage = TransferStage::Prepared(source, self.now + PREPARED_TIMEOUT_TICKS);
         }
     }
 
@@ -248,14 +261,14 @@ impl<R: Send + 'static> Driver<R> {
 
         tracing::info!(group = %self.shared.name, to, index, "sending a snapshot");
         let call = encode_call(&self.head_to(&member), message, &source.head().encode());
-        let number = self.next_transfer_number();
+        let number = self.snapshots.next_transfer_number();
         let (inbox, group) = (self.inbox.clone(), self.shared.name.clone());
         let (shared, scans) = (Arc::clone(&self.shared), Arc::clone(&self.shared.scans));
 
         let task = self.config.spawner.spawn(async move {
             // The damage must not spread, and a replica with peers does not go on with it either.
             let on_damage = move |error: &SnapshotError| {
-                shared.db.read().as_ref().inspect(|db| db.health().note());
+                shared.db.read().as_ref().inspect(|db| db.health().write_marker());
                 fatal(&shared.name, "this replica's rows cannot be sent", error)
             };
             let body = source.into_stream(scans, ScanSpeed::Full, on_damage);
@@ -359,16 +372,5 @@ impl<R: Send + 'static> Driver<R> {
             }
             now < *since + PROGRESS_TIMEOUT_TICKS && peer.matched < caught_up.max(*index)
         });
-    }
-
-    /// Stops all snapshots, because this replica no longer leads, and they would be refused at
-    /// their end.
-    pub(super) fn abort_snapshots(&mut self) {
-        for (_, transfer) in std::mem::take(&mut self.snapshots.by_peer) {
-            transfer.task.abort();
-        }
-        self.snapshots.backoffs.clear();
-        self.snapshots.catching_up.clear();
-        *self.node.mut_store().snapshot_requests() = Default::default();
     }
 }

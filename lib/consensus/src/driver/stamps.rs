@@ -21,11 +21,11 @@ use wire::recovery::{GroupReply, LogCursor, LoggedEntry, Position};
 use wire::upgrade::FeatureLevel;
 
 use super::Driver;
-use crate::fencing::random_id;
 use crate::history::{self, Judgement};
 use crate::log::Log;
-use crate::packet::{PacketHead, encode};
 use crate::peer::Lane;
+use crate::protocol::fencing::random_id;
+use crate::protocol::packet::{PacketHead, encode};
 
 /// Ticks after its start during which a replica waits for the others of its node to open. Their
 /// disks may hang.

@@ -1,17 +1,19 @@
 //! State hashes: what each replica's rows hashed to after the same entry, to find one whose rows
 //! are wrong.
 //!
-//! Not here: the hashes themselves (see `state`), what becomes of a replica that is wrong (see
+//! Not here: the hashes themselves (see `store`), what becomes of a replica that is wrong (see
 //! `shared`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::packet::StateHashMark;
+use crate::protocol::packet::StateHashSample;
+use crate::replica::quarantine::OUTVOTED;
+use crate::shared::GroupShared;
 
 /// The maximum number of indices for which hashes are kept.
 const INDICES_MAX: usize = 4;
 
-/// The hashes of the last few marked indices.
+/// The hashes of the last few sampled indices.
 #[derive(Default)]
 pub(super) struct StateHashes {
     /// By index and replica, this one included.
@@ -42,29 +44,33 @@ impl StateHashes {
     }
 
     /// What the next packet carries: all hashes of the newest index that this replica has reached.
-    pub(super) fn to_send(&self, me: u64) -> Vec<StateHashMark> {
+    pub(super) fn to_send(&self, me: u64) -> Vec<StateHashSample> {
         let newest = self.hashes.iter().rev().find(|(_, hashes)| hashes.contains_key(&me));
         let Some((index, hashes)) = newest.filter(|_| self.is_due) else { return Vec::new() };
         hashes
             .iter()
-            .map(|(raft_id, hash)| StateHashMark { raft_id: *raft_id, index: *index, hash: *hash })
+            .map(|(raft_id, hash)| StateHashSample {
+                raft_id: *raft_id,
+                index: *index,
+                hash: *hash,
+            })
             .collect()
     }
 
     /// Takes in a hash that a peer sent.
-    pub(super) fn note(&mut self, mark: StateHashMark) {
-        self.hashes.entry(mark.index).or_default().insert(mark.raft_id, mark.hash);
+    pub(super) fn note(&mut self, sample: StateHashSample) {
+        self.hashes.entry(sample.index).or_default().insert(sample.raft_id, sample.hash);
         self.drop_oldest();
     }
 
     /// Takes in this replica's own hashes, but none older than what is kept.
-    pub(super) fn note_own(&mut self, me: u64, marks: Vec<StateHashMark>) {
-        for mark in marks {
+    fn note_own(&mut self, me: u64, samples: Vec<StateHashSample>) {
+        for sample in samples {
             let oldest = self.hashes.keys().next().copied();
             let is_kept = self.hashes.len() < INDICES_MAX
-                || oldest.is_some_and(|oldest| mark.index >= oldest);
+                || oldest.is_some_and(|oldest| sample.index >= oldest);
             if is_kept {
-                self.hashes.entry(mark.index).or_default().insert(me, mark.hash);
+                self.hashes.entry(sample.index).or_default().insert(me, sample.hash);
             }
         }
         self.drop_oldest();
@@ -81,8 +87,22 @@ impl StateHashes {
         self.hashes.clear();
     }
 
+    /// Reports each peer with other rows at the same index. Ends this replica for good if most
+    /// voters agree on others.
+    pub(super) fn check(&mut self, me: u64, voters: &[u64], shared: &GroupShared) {
+        self.note_own(me, shared.hash_samples());
+        let found = self.compare(me, voters);
+        for (index, peer) in found.peers {
+            note_mismatch(shared, index, peer);
+        }
+        if let Some(index) = found.outvoted_at {
+            let why = format!("its rows after entry {index} {OUTVOTED}");
+            shared.quarantine(&why);
+        }
+    }
+
     /// Compares this replica's hashes with those of its peers.
-    pub(super) fn compare(&mut self, me: u64, voters: &[u64]) -> HashMismatches {
+    fn compare(&mut self, me: u64, voters: &[u64]) -> HashMismatches {
         let mut found = HashMismatches::default();
         let Some(oldest) = self.hashes.keys().next().copied() else { return found };
         self.reported.retain(|(index, _)| *index >= oldest);
@@ -104,41 +124,57 @@ impl StateHashes {
     }
 }
 
+/// Reports that two replicas hold different rows after the same entry. Only a majority tells which
+/// one is wrong.
+fn note_mismatch(shared: &GroupShared, index: u64, peer: u64) {
+    shared.metrics.state_mismatches.increment(1);
+    shared.status.lock().state_mismatches += 1;
+    tracing::error!(
+        group = %shared.name,
+        index,
+        raft_id = shared.raft_id,
+        peer,
+        "two replicas have different rows after the same entry, so one of them is wrong. If a \
+         majority agrees, the other replica stops automatically. Otherwise restore the missing \
+         replicas before you remove any"
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn mark(raft_id: u64, index: u64, hash: u64) -> StateHashMark {
-        StateHashMark { raft_id, index, hash: (0, hash) }
+    fn sample(raft_id: u64, index: u64, hash: u64) -> StateHashSample {
+        StateHashSample { raft_id, index, hash: (0, hash) }
     }
 
     #[test]
     fn a_difference_is_reported_once_and_a_majority_outvotes() {
-        let mut marks = StateHashes::default();
-        marks.note_own(1, vec![mark(1, 10, 7)]);
-        marks.note(mark(2, 10, 8));
+        let mut hashes = StateHashes::default();
+        hashes.note_own(1, vec![sample(1, 10, 7)]);
+        hashes.note(sample(2, 10, 8));
         let voters = [1, 2, 3];
         assert_eq!(
-            marks.compare(1, &voters),
+            hashes.compare(1, &voters),
             HashMismatches { peers: vec![(10, 2)], outvoted_at: None }
         );
-        assert_eq!(marks.compare(1, &voters), HashMismatches::default());
+        assert_eq!(hashes.compare(1, &voters), HashMismatches::default());
 
-        marks.note(mark(3, 10, 8));
+        hashes.note(sample(3, 10, 8));
         assert_eq!(
-            marks.compare(1, &voters),
+            hashes.compare(1, &voters),
             HashMismatches { peers: vec![(10, 3)], outvoted_at: Some(10) }
         );
     }
 
     #[test]
     fn only_the_last_indices_are_kept_and_hashes_leave_when_due() {
-        let mut marks = StateHashes::default();
-        marks.note_own(1, (1..=6).map(|index| mark(1, index, index)).collect());
-        assert!(marks.to_send(1).is_empty());
-        marks.make_due();
-        assert_eq!(marks.to_send(1), [mark(1, 6, 6)]);
-        marks.note_own(1, vec![mark(1, 2, 9)]);
-        assert_eq!(marks.hashes.keys().copied().collect::<Vec<_>>(), [3, 4, 5, 6]);
+        let mut hashes = StateHashes::default();
+        hashes.note_own(1, (1..=6).map(|index| sample(1, index, index)).collect());
+        assert!(hashes.to_send(1).is_empty());
+        hashes.make_due();
+        assert_eq!(hashes.to_send(1), [sample(1, 6, 6)]);
+        hashes.note_own(1, vec![sample(1, 2, 9)]);
+        assert_eq!(hashes.hashes.keys().copied().collect::<Vec<_>>(), [3, 4, 5, 6]);
     }
 }

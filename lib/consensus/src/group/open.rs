@@ -22,36 +22,33 @@ use platform::actor;
 use platform::task::Spawner;
 use raft::RawNode;
 use raft::eraftpb::HardState;
+use store::{AppliedProgress, Protection, STATE, SpaceReserve, StateFile};
 use tokio::sync::mpsc;
 use wire::upgrade::FeatureLevel;
 
-use super::keeper::StateKeeper;
-use super::{Group, GroupInner, GroupStatus};
+use super::scrubber::StateScrubber;
+use super::{Group, GroupInner};
 use crate::apply::{Applier, ApplyInput, CheckpointSchedule};
 use crate::config::GroupConfig;
 use crate::driver::{
-    APPLY_INBOX, AdmissionControl, Driver, DriverConfig, position_in_log, start_ticks,
+    APPLY_INBOX, AdmissionControl, Driver, DriverConfig, READY_BYTES_MAX, position_in_log,
+    start_ticks,
 };
+use crate::entry::level;
 use crate::error::{LogError, OpenError};
-use crate::incoming::IncomingConfig;
-use crate::level;
-use crate::log::{Log, LogConfig, LogSurvey, SegmentedLog};
-use crate::logger::raft_logger;
+use crate::group::incoming::IncomingConfig;
+use crate::group::logger::raft_logger;
+use crate::log::storage::LogStore;
+use crate::log::{Log, LogConfig, LogScan, SegmentedLog};
 use crate::machine::StateMachine;
-use crate::members::Membership;
-use crate::protection::Protection;
-use crate::quarantine;
-use crate::replica::{ReplicaDir, io_error};
+use crate::members::{Membership, conf_state_of};
+use crate::replica::setup::{create_log, log_config, open_reserve, state_config};
+use crate::replica::{ReplicaDir, quarantine};
 use crate::shared::{DriverInput, GroupShared};
-use crate::space::{RESERVE, SpaceReserve};
-use crate::state::{AppliedProgress, STATE, StateConfig, StateFile};
-use crate::storage::LogStore;
+use crate::status::GroupStatus;
 
 /// The maximum bytes of entries in one message to a peer.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-
-/// The maximum bytes of committed entries in one Ready. A replay holds this much in memory at once.
-pub(crate) const READY_BYTES_MAX: u64 = 4 << 20;
 
 /// The maximum bytes of entries that are proposed and not committed. Raft drops proposals beyond
 /// it.
@@ -141,7 +138,7 @@ fn last_obsolete_command(log: &dyn Log) -> Option<u64> {
 #[doc(hidden)]
 pub fn read_log(config: &GroupConfig) -> Result<Vec<raft::eraftpb::Entry>, OpenError> {
     let mut progress = AppliedProgress::default();
-    progress.conf_state.voters.push(config.raft_id);
+    progress.roles.voters.push(config.raft_id);
 
     let log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
     Ok(log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?)
@@ -160,9 +157,9 @@ fn open_log(
     };
 
     let checkpoint = (progress.applied_index, progress.applied_term);
-    let survey = LogSurvey::read(&*config.disk, config.identity, checkpoint)?;
-    let membership = Membership::new(progress.conf_state.clone(), &progress.members, &[]);
-    if !survey.is_lossless(membership.is_alone(raft_id) && !survey.changes_members()) {
+    let scan = LogScan::read(&*config.disk, config.identity, checkpoint)?;
+    let membership = Membership::new(conf_state_of(&progress.roles), &progress.members, &[]);
+    if !scan.is_lossless(membership.is_alone(raft_id) && !scan.changes_members()) {
         return Err(LogError::Damaged { dir, what: damage }.into());
     }
     tracing::warn!(
@@ -173,7 +170,7 @@ fn open_log(
     );
 
     // The old segments hold nothing that is still needed.
-    for name in survey.rebuild(config)? {
+    for name in scan.rebuild(config)? {
         if let Err(error) = config.disk.remove(&name) {
             tracing::warn!(group = %config.name, name, %error, "could not delete a damaged log segment");
         }
@@ -187,47 +184,8 @@ fn create_files<M: StateMachine>(config: &GroupConfig) -> Result<(), OpenError> 
     create_log(config)
 }
 
-pub(crate) fn create_log(config: &GroupConfig) -> Result<(), OpenError> {
-    SegmentedLog::create(log_config(config, &AppliedProgress::default()))?;
-    Ok(())
-}
-
-pub(crate) fn open_reserve(config: &GroupConfig) -> Result<Arc<SpaceReserve>, OpenError> {
-    let opened = SpaceReserve::open(&config.disk, config.reserve_bytes);
-    Ok(Arc::new(opened.map_err(io_error("open", &*config.disk, RESERVE))?))
-}
-
-pub(crate) fn state_config<M: StateMachine>(
-    config: &GroupConfig,
-    reserve: &Arc<SpaceReserve>,
-) -> StateConfig {
-    StateConfig {
-        group: config.name.clone(),
-        disk: Arc::clone(&config.disk),
-        identity: config.identity(),
-        cache_bytes: config.cache_bytes,
-        tables: M::TABLES,
-        reserve: Arc::clone(reserve),
-        // While rows arrive or are read, the log must still find room for whatever it needs.
-        free_min_bytes: config.disk_free_min_bytes.saturating_add(config.log_segment_bytes),
-        voters: config.first_voters(),
-    }
-}
-
-pub(crate) fn log_config(config: &GroupConfig, progress: &AppliedProgress) -> LogConfig {
-    LogConfig {
-        disk: Arc::clone(&config.disk),
-        identity: config.identity(),
-        first_segment_bytes: config.first_segment_bytes(),
-        segment_bytes: config.log_segment_bytes,
-        name: config.name.clone(),
-        // Rows that came from a snapshot are ahead of the log until it is reset.
-        checkpoint: if progress.installed { 0 } else { progress.applied_index },
-    }
-}
-
 /// Finishes the takeover of a snapshot that a crash interrupted after the state was replaced. The
-/// log is reset if it does not hold the entry that the rows end with. Then the mark is removed.
+/// log is reset if it does not hold the entry that the rows end with. Then the installed flag is removed.
 fn finish_snapshot_install(
     dir: &Path,
     state: &StateFile,
@@ -285,7 +243,7 @@ pub(super) fn start<M: StateMachine>(
     let status = status_at_start(&log, &progress);
     let me = config.me();
     let membership =
-        Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
+        Membership::new(conf_state_of(&progress.roles), &progress.members, &progress.former);
     let alone = membership.is_alone(config.raft_id);
 
     let database = Arc::clone(state.database());
@@ -313,7 +271,7 @@ pub(super) fn start<M: StateMachine>(
         raft: raft_sender.downgrade(),
         shared: Arc::clone(&shared),
         schedule: CheckpointSchedule::new(config.checkpoint_interval, config.checkpoint_rows),
-        mark_entries: config.state_hash_entries,
+        hash_sample_entries: config.state_hash_entries,
         replay_end,
         changes: std::collections::VecDeque::new(),
     };
@@ -418,7 +376,7 @@ fn start_applier<M: StateMachine>(
     raft: mpsc::WeakSender<DriverInput<M::Reply>>,
 ) -> Result<(), OpenError> {
     let shared = Arc::clone(&applier.shared);
-    let keeper = StateKeeper::start(config, &shared);
+    let scrubber = StateScrubber::start(config, &shared);
     let mut running = Some(applier);
     let step = move |inputs: &mut Vec<ApplyInput<M::Reply>>| {
         let Some(applier) = &mut running else { return ControlFlow::Break(()) };
@@ -426,7 +384,7 @@ fn start_applier<M: StateMachine>(
         if flow.is_break() {
             // The state file is closed before the raft thread learns of it. A full inbox wakes that
             // thread as well.
-            keeper.stop();
+            scrubber.stop();
             running = None;
             shared.applier_ended.store(true, Ordering::Release);
             if let Some(raft) = raft.upgrade() {
@@ -493,7 +451,7 @@ fn make_node(
     // them, so it must get a snapshot.
     let obsolete = (log.first_index() == 1).then(|| last_obsolete_command(&log)).flatten();
     let mut store =
-        LogStore::new(&config.name, Box::new(log), hard_state, progress.conf_state.clone());
+        LogStore::new(&config.name, Box::new(log), hard_state, conf_state_of(&progress.roles));
     store.hide_through(obsolete.unwrap_or(0).min(progress.applied_index));
     RawNode::new(&raft_config, store, &raft_logger())
         .map_err(|error| OpenError::Config(error.to_string()))

@@ -2,8 +2,8 @@
 //! an automatic backup.
 //!
 //! ```text
-//!  no note, and the state opens ---------------------> go on
-//!  a note, or damage --> rebuild --> done -----------> open again
+//!  no marker, and the state opens -------------------> go on
+//!  a marker, or damage --> rebuild --> done ---------> open again
 //!                                --> impossible -----> open the damaged state
 //! ```
 //!
@@ -11,19 +11,19 @@
 
 use std::sync::Arc;
 
+use store::{
+    Marker, Protection, REBUILD_DONE, REBUILD_WANTED, REPLAY_BLOCKED, STATE, StateHealth,
+    remove_if_present, with_causes,
+};
+
 use super::open::{PreparedReplica, RecoveredReplica, recover};
 use super::rebuild::{RebuildError, rebuild};
-use crate::abort::with_causes;
 use crate::config::GroupConfig;
 use crate::error::OpenError;
 use crate::log::Log;
 use crate::machine::StateMachine;
-use crate::members::Membership;
-use crate::notes::{Note, REBUILD_DONE, REBUILD_WANTED, REPLAY_BLOCKED, remove_if_present};
-use crate::protection::Protection;
-use crate::quarantine;
-use crate::replica::{ReplicaDir, io_error};
-use crate::state::{STATE, StateHealth};
+use crate::members::{Membership, conf_state_of};
+use crate::replica::{ReplicaDir, io_error, quarantine};
 
 /// What has happened in this start before the state is opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,13 +41,13 @@ pub(super) fn prepare<M: StateMachine>(
 ) -> Result<PreparedReplica, OpenError> {
     let disk = &*config.disk;
     let request =
-        Note::read(disk, REBUILD_WANTED).map_err(io_error("read", disk, REBUILD_WANTED))?;
+        Marker::read(disk, REBUILD_WANTED).map_err(io_error("read", disk, REBUILD_WANTED))?;
     let request = match request {
         Some(request) if config.backup.is_some() => request,
         _ => match open(config, machine, RebuildOutcome::NotTried) {
             Ok(prepared) => return Ok(prepared),
             Err(error) => match state_damage(&error) {
-                Some(reason) if config.backup.is_some() => Note { numbers: [0, 0], reason },
+                Some(reason) if config.backup.is_some() => Marker { numbers: [0, 0], reason },
                 _ => return Err(error),
             },
         },
@@ -72,7 +72,7 @@ fn state_damage(error: &OpenError) -> Option<String> {
 fn try_rebuild<M: StateMachine>(
     config: &GroupConfig,
     machine: &mut M,
-    request: &Note,
+    request: &Marker,
 ) -> Result<RebuildOutcome, OpenError> {
     let _replica = ReplicaDir::lock(&config.disk)?;
     quarantine::refuse(&*config.disk, config.raft_id)?;
@@ -86,7 +86,7 @@ fn try_rebuild<M: StateMachine>(
                 cause,
                 "the state file is damaged, and could not be rebuilt from its backup"
             );
-            StateHealth::new(&config.name, &config.disk).note();
+            StateHealth::new(&config.name, &config.disk).write_marker();
             Ok(RebuildOutcome::Impossible)
         }
     }
@@ -104,7 +104,7 @@ fn open<M: StateMachine>(
     taken_over.map_err(|source| OpenError::of_recovery(config.dir(), source))?;
     remove_if_present(disk, REBUILD_WANTED).map_err(io_error("remove", disk, REBUILD_WANTED))?;
 
-    let is_alone = Membership::new(progress.conf_state.clone(), &progress.members, &[])
+    let is_alone = Membership::new(conf_state_of(&progress.roles), &progress.members, &[])
         .is_alone(config.raft_id);
     let has_backup = is_alone && outcome != RebuildOutcome::Impossible && config.backup.is_some();
     let has_damaged_rows = state.database().health().has_damaged_rows();
@@ -114,7 +114,7 @@ fn open<M: StateMachine>(
             .damaged(STATE, "rows do not match their checksums".to_owned()));
     }
 
-    let done = Note::read(disk, REBUILD_DONE).map_err(io_error("read", disk, REBUILD_DONE))?;
+    let done = Marker::read(disk, REBUILD_DONE).map_err(io_error("read", disk, REBUILD_DONE))?;
     let in_a_row = if let RebuildOutcome::Done(count) = outcome { count } else { 0 };
     let rebuilds = done.unwrap_or_default().numbers;
     let protection = Protection::new(&config.name, &config.disk, has_backup, rebuilds, in_a_row);
@@ -123,8 +123,9 @@ fn open<M: StateMachine>(
     }
 
     // A replay that a damaged row has stopped would stop again.
-    let note = Note::read(disk, REPLAY_BLOCKED).map_err(io_error("read", disk, REPLAY_BLOCKED))?;
-    if let Some(Note { numbers: [index, _], reason }) = note {
+    let marker =
+        Marker::read(disk, REPLAY_BLOCKED).map_err(io_error("read", disk, REPLAY_BLOCKED))?;
+    if let Some(Marker { numbers: [index, _], reason }) = marker {
         if has_damaged_rows && index > progress.applied_index {
             return Err(OpenError::ReplayBlocked { dir: config.dir(), what: reason });
         }

@@ -16,19 +16,19 @@
 
 use platform::disk::{OpenMode, is_process_error};
 use platform::pages::{Commit, ReadFrom};
+use store::{
+    AppliedProgress, Marker, REBUILD_DONE, REBUILD_WANTED, ReceivedSnapshot, STATE_NEW, STATE_RUNS,
+    SnapshotError, remove_if_present, with_causes,
+};
 
-use super::open::{open_reserve, state_config};
-use crate::abort::with_causes;
 use crate::config::GroupConfig;
-use crate::error::{LogError, OpenError, RestoreError, SnapshotError};
-use crate::log::LogSurvey;
+use crate::error::{LogError, OpenError, RestoreError};
+use crate::log::LogScan;
 use crate::machine::StateMachine;
-use crate::notes::{Note, REBUILD_DONE, REBUILD_WANTED, remove_if_present};
-use crate::recovery::GroupSurvey;
+use crate::recovery::RecoveryPlanner;
 use crate::recovery::replay::{receive, replay};
 use crate::replica::io_error;
-use crate::state::snapshot::ReceivedSnapshot;
-use crate::state::{AppliedProgress, STATE_NEW, STATE_RUNS};
+use crate::replica::setup::{open_reserve, state_config};
 
 /// The maximum number of rebuilds in a row after which damage is soon found again. Then the machine
 /// is at fault, and the start is refused instead of being repeated for ever.
@@ -65,12 +65,12 @@ impl From<LogError> for RebuildError {
 pub(super) fn rebuild<M: StateMachine>(
     config: &GroupConfig,
     machine: &mut M,
-    request: &Note,
+    request: &Marker,
 ) -> Result<(), RebuildError> {
     let disk = &*config.disk;
-    let Note { numbers: [count, _], reason } = request;
+    let Marker { numbers: [count, _], reason } = request;
     if *count >= UNPROVEN_REBUILDS_MAX {
-        let again = Note { numbers: [0, 0], reason: reason.clone() };
+        let again = Marker { numbers: [0, 0], reason: reason.clone() };
         again.write(disk, REBUILD_WANTED).map_err(io_error("write", disk, REBUILD_WANTED))?;
         let what = reason.clone();
         return Err(OpenError::DamagedAgain { dir: config.dir(), count: *count, what }.into());
@@ -84,7 +84,7 @@ pub(super) fn rebuild<M: StateMachine>(
     let AppliedProgress { applied_index, applied_term, .. } = *rebuilt.progress();
 
     // Prove that nothing is lost before the damaged file is replaced.
-    if !LogSurvey::read(disk, config.identity(), (applied_index, applied_term))?.is_lossless(true) {
+    if !LogScan::read(disk, config.identity(), (applied_index, applied_term))?.is_lossless(true) {
         let what = format!("the log after entry {applied_index} is incomplete");
         return Err(RebuildError::Impossible(what));
     }
@@ -93,9 +93,9 @@ pub(super) fn rebuild<M: StateMachine>(
         .and_then(|file| Commit::newest(&file, ReadFrom::Medium)?.check());
     checked.map_err(io_error("read back", disk, STATE_NEW))?;
 
-    let done = Note::read(disk, REBUILD_DONE).map_err(io_error("read", disk, REBUILD_DONE))?;
+    let done = Marker::read(disk, REBUILD_DONE).map_err(io_error("read", disk, REBUILD_DONE))?;
     let numbers = [done.unwrap_or_default().numbers[0].saturating_add(1), wire::clock::now_ms()];
-    let done = Note { numbers, reason: reason.clone() };
+    let done = Marker { numbers, reason: reason.clone() };
     drop(rebuilt.install().map_err(|error| of_restore(config, error.into()))?);
     done.write(disk, REBUILD_DONE).map_err(io_error("write", disk, REBUILD_DONE))?;
 
@@ -116,22 +116,22 @@ fn build<M: StateMachine>(
     let failed = |error| of_restore(config, error);
     let impossible = |why: &str| Err(RebuildError::Impossible(why.to_owned()));
     let no_era = |_: &_, _: &_, _, _: &_, _| Err(RestoreError::NoBackup);
-    let mut survey = GroupSurvey::with_builder::<M>(&config.name, config.cluster_id, no_era);
-    config.backup.iter().try_for_each(|backup| survey.add_dir(backup))?;
+    let mut planner = RecoveryPlanner::with_builder::<M>(&config.name, config.cluster_id, no_era);
+    config.backup.iter().try_for_each(|backup| planner.add_dir(backup))?;
 
-    let Some(plan) = survey.plans().into_iter().next() else {
-        return impossible(&format!("it has no snapshot. {}", survey.problems.join(". ")));
+    let Some(plan) = planner.plans().into_iter().next() else {
+        return impossible(&format!("it has no snapshot. {}", planner.problems.join(". ")));
     };
     let state_config = state_config::<M>(config, &open_reserve(config)?);
     let mut receiver = receive(&plan, state_config.clone()).map_err(failed)?;
     let (state, mut progress) = receiver.rows().map_err(|error| failed(error.into()))?;
-    // The mark would let a start reset the log.
+    // The installed flag would let a start reset the log.
     progress.installed = false;
     let begun = state.amend(&state_config, &mut progress, |_| Ok(()));
     begun.map_err(|error| failed(SnapshotError::from(error).into()))?;
 
     let replayed = replay(&plan, &state, machine, &mut progress).map_err(failed)?;
-    if replayed.has_changed_members || progress.conf_state.voters != [config.raft_id] {
+    if replayed.has_changed_members || progress.roles.voters != [config.raft_id] {
         return impossible("the replica has had peers since");
     }
     receiver.finish_at(progress).map_err(|error| failed(error.into()))
@@ -139,9 +139,8 @@ fn build<M: StateMachine>(
 
 fn of_restore(config: &GroupConfig, error: RestoreError) -> RebuildError {
     match error {
-        RestoreError::Open(error) | RestoreError::Snapshot(SnapshotError::File(error)) => {
-            error.into()
-        }
+        RestoreError::Snapshot(SnapshotError::File(error)) => OpenError::from(error).into(),
+        RestoreError::Open(error) => error.into(),
         RestoreError::Snapshot(SnapshotError::Store(error)) => {
             OpenError::of_recovery(config.dir(), error).into()
         }

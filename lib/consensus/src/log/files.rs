@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 use platform::disk::{BlockFile, DiskIo, OpenMode, write_zeros};
 use raft::eraftpb::HardState;
+use store::{ReplicaIdentity, is_full};
 use uuid::Uuid;
 
-use super::record::SegmentStamp;
+use super::record::SegmentId;
 use crate::error::LogError;
-use crate::space::is_full;
 
 /// The version of the log's bytes.
 pub(crate) const LOG_FORMAT: u32 = 1;
@@ -38,19 +38,6 @@ const SEGMENT_PREFIX: &str = "log.";
 const REBUILT: &str = "anew";
 const DAMAGED_PREFIX: &str = "damaged.";
 
-/// The replica that a log belongs to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ReplicaIdentity {
-    pub(crate) cluster_id: Uuid,
-    pub(crate) raft_id: u64,
-}
-
-impl std::fmt::Display for ReplicaIdentity {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "replica {} of cluster {}", self.raft_id, self.cluster_id)
-    }
-}
-
 /// The first bytes of a segment.
 ///
 /// ```text
@@ -66,7 +53,7 @@ impl std::fmt::Display for ReplicaIdentity {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SegmentHeader {
     pub(crate) identity: ReplicaIdentity,
-    pub(crate) stamp: SegmentStamp,
+    pub(crate) segment_id: SegmentId,
     pub(crate) first_number: u64,
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
@@ -83,7 +70,7 @@ impl SegmentHeader {
         out.extend_from_slice(self.identity.cluster_id.as_bytes());
         for word in [
             self.identity.raft_id,
-            self.stamp.epoch,
+            self.segment_id.epoch,
             self.first_number,
             self.base_index,
             self.base_term,
@@ -94,7 +81,7 @@ impl SegmentHeader {
         ] {
             out.extend_from_slice(&word.to_le_bytes());
         }
-        out.extend_from_slice(&self.stamp.salt.to_le_bytes());
+        out.extend_from_slice(&self.segment_id.salt.to_le_bytes());
 
         out.extend_from_slice(&crc::crc32c(&out).to_le_bytes());
         debug_assert_eq!(out.len(), HEADER_USED);
@@ -138,7 +125,7 @@ impl SegmentHeader {
                 cluster_id: Uuid::from_slice(&bytes[16..32]).expect("sixteen bytes"),
                 raft_id: word(32),
             },
-            stamp: SegmentStamp {
+            segment_id: SegmentId {
                 epoch: word(40),
                 salt: u32::from_le_bytes(bytes[104..108].try_into().expect("four bytes")),
             },
@@ -219,19 +206,6 @@ pub(crate) fn segment_name(epoch: u64) -> String {
 
 pub(crate) fn open_file(disk: &dyn DiskIo, name: &str) -> Result<Arc<dyn BlockFile>, LogError> {
     disk.open(name, OpenMode::Existing).map_err(io_error("open", disk, name))
-}
-
-/// Opens a file whose bytes up to `end` will be trusted. After a failed fsync, the page cache may
-/// show bytes that never reached the disk. So the cache is written out and dropped first.
-pub(crate) fn open_as_stored(
-    disk: &dyn DiskIo,
-    name: &str,
-    end: u64,
-) -> std::io::Result<Arc<dyn BlockFile>> {
-    let file = disk.open(name, OpenMode::Existing)?;
-    file.sync_all()?;
-    file.drop_cached(end)?;
-    Ok(file)
 }
 
 /// Makes a zero-filled spare that is durable under its name.
@@ -333,7 +307,7 @@ pub(crate) fn adopt_rebuilt(disk: &dyn DiskIo) -> Result<Vec<String>, LogError> 
     let bytes = open_file(disk, REBUILT)?.read_at(0, SEGMENT_HEADER_SIZE as usize);
     let bytes = bytes.map_err(io_error("read", disk, REBUILT))?;
     let epoch = match SegmentHeader::decode(&bytes) {
-        Ok(header) => header.stamp.epoch,
+        Ok(header) => header.segment_id.epoch,
         Err(_) => {
             let what = format!("the header of {REBUILT} is unreadable");
             return Err(LogError::Damaged { dir: PathBuf::from(disk.name()), what });
@@ -399,7 +373,7 @@ mod tests {
                 cluster_id: Uuid::from_u128(0x0102_0304_0506_0708),
                 raft_id: 1,
             },
-            stamp: SegmentStamp { epoch: 3, salt: 0xfeed_f00d },
+            segment_id: SegmentId { epoch: 3, salt: 0xfeed_f00d },
             first_number: 77,
             base_index: 50,
             base_term: 2,

@@ -6,21 +6,22 @@
 //! system metadata. The bytes are in `docs/formats/log.md`.
 //!
 //! Not here: when something is appended (see `driver`), which entries are in memory (see
-//! `storage`).
+//! `log::storage`).
 
 mod files;
 mod record;
+mod scan;
 mod segmented;
-mod survey;
+pub(crate) mod storage;
 
 use raft::eraftpb::{Entry, HardState};
 
 use crate::error::LogError;
 
-pub(crate) use files::{ReplicaIdentity, is_log_file, open_as_stored};
+pub(crate) use files::is_log_file;
 pub(crate) use record::entry_record_size;
+pub(crate) use scan::{LogScan, identity_of_log};
 pub(crate) use segmented::{LogConfig, SegmentedLog};
-pub(crate) use survey::{LogSurvey, identity_of_log};
 
 /// The maximum number of rows that are changed between two checkpoints: some two seconds of replay
 /// at a start, and as much as a cache holds dirty. So the log is at most this much ahead of the

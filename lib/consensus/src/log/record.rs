@@ -32,7 +32,7 @@ const KIND_SEAL: u8 = 4;
 const KIND_OPENED: u8 = 5;
 const KIND_RESET: u8 = 6;
 
-/// The maximum bytes of a record that is not an entry. Room for seals and the like is kept in
+/// The maximum bytes of a record that is not an entry. Space for seals and the like is kept in
 /// multiples of this.
 pub(crate) const CONTROL_RECORD_SIZE: u64 = 64;
 
@@ -68,7 +68,7 @@ pub(crate) struct DecodedRecord<'a> {
 
 /// What every record of a segment carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SegmentStamp {
+pub(crate) struct SegmentId {
     pub(crate) epoch: u64,
     pub(crate) salt: u32,
 }
@@ -107,15 +107,21 @@ impl<'a> LogRecord<'a> {
     }
 
     /// Appends the record to `out`, whose length must be a multiple of 8.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>, stamp: SegmentStamp, number: u64, synced: u64) {
+    pub(crate) fn encode(
+        &self,
+        out: &mut Vec<u8>,
+        segment_id: SegmentId,
+        number: u64,
+        synced: u64,
+    ) {
         let start = out.len();
         debug_assert_eq!(start % 8, 0, "records are aligned");
         out.extend_from_slice(&[0; 8]);
-        put_words(out, &[stamp.epoch, number, synced]);
+        put_words(out, &[segment_id.epoch, number, synced]);
         self.encode_payload(out);
         let length = (out.len() - start - RECORD_HEADER_SIZE) as u32;
         out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
-        let crc = crc::crc32c(&out[start + 4..]) ^ stamp.salt;
+        let crc = crc::crc32c(&out[start + 4..]) ^ segment_id.salt;
         out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
         out.resize(out.len().next_multiple_of(8), 0);
     }
@@ -147,16 +153,16 @@ impl<'a> LogRecord<'a> {
     }
 }
 
-/// Decodes the record at the start of `bytes`. Returns `None` if there is none with this stamp.
-pub(crate) fn decode(bytes: &[u8], stamp: SegmentStamp) -> Option<DecodedRecord<'_>> {
+/// Decodes the record at the start of `bytes`. Returns `None` if there is none with this segment ID.
+pub(crate) fn decode(bytes: &[u8], segment_id: SegmentId) -> Option<DecodedRecord<'_>> {
     // The epoch comes first, so that a scan over a recycled or zero-filled tail computes no CRCs.
-    if !has_epoch(bytes, stamp.epoch) {
+    if !has_epoch(bytes, segment_id.epoch) {
         return None;
     }
 
     let length = u32_at(bytes, 4) as usize;
     let payload = bytes.get(RECORD_HEADER_SIZE..)?.get(..length)?;
-    if crc::crc32c(&bytes[4..RECORD_HEADER_SIZE + length]) ^ stamp.salt != u32_at(bytes, 0) {
+    if crc::crc32c(&bytes[4..RECORD_HEADER_SIZE + length]) ^ segment_id.salt != u32_at(bytes, 0) {
         return None;
     }
 
@@ -272,11 +278,11 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 mod tests {
     use super::*;
 
-    const STAMP: SegmentStamp = SegmentStamp { epoch: 7, salt: 0x5a17_5a17 };
+    const SEGMENT_ID: SegmentId = SegmentId { epoch: 7, salt: 0x5a17_5a17 };
 
     fn encoded(record: &LogRecord<'_>) -> Vec<u8> {
         let mut out = Vec::new();
-        record.encode(&mut out, STAMP, 41, 40);
+        record.encode(&mut out, SEGMENT_ID, 41, 40);
         out
     }
 
@@ -325,7 +331,7 @@ mod tests {
             let bytes = encoded(record);
             let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             assert_eq!(text, *expected, "{record:?}");
-            let found = decode(&bytes, STAMP).unwrap();
+            let found = decode(&bytes, SEGMENT_ID).unwrap();
             assert_eq!((&found.record, found.number, found.synced), (record, 41, 40));
             assert_eq!(found.size, bytes.len());
             assert!(found.size as u64 <= record.size());
@@ -333,19 +339,19 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_or_a_foreign_stamp_is_no_record() {
+    fn a_flipped_bit_or_a_foreign_segment_id_is_no_record() {
         let bytes =
             encoded(&LogRecord::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" });
         for bit in 0..(RECORD_HEADER_SIZE + ENTRY_HEADER_SIZE + 5) * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(decode(&damaged, STAMP), None, "bit {bit}");
+            assert_eq!(decode(&damaged, SEGMENT_ID), None, "bit {bit}");
         }
         for size in 0..RECORD_HEADER_SIZE + ENTRY_HEADER_SIZE + 5 {
-            assert_eq!(decode(&bytes[..size], STAMP), None);
+            assert_eq!(decode(&bytes[..size], SEGMENT_ID), None);
         }
 
-        assert_eq!(decode(&bytes, SegmentStamp { epoch: 8, ..STAMP }), None);
-        assert_eq!(decode(&bytes, SegmentStamp { salt: 1, ..STAMP }), None);
+        assert_eq!(decode(&bytes, SegmentId { epoch: 8, ..SEGMENT_ID }), None);
+        assert_eq!(decode(&bytes, SegmentId { salt: 1, ..SEGMENT_ID }), None);
     }
 }

@@ -23,7 +23,7 @@
 //! [`Log::admit`] says before anything is proposed whether the records will fit.
 //!
 //! **Segments grow with use**, so that an empty store is small and starts soon. After each roll the
-//! next spare is twice as large, up to the configured size, if the disk has plenty of room. A
+//! next spare is twice as large, up to the configured size, if the disk has plenty of space. A
 //! smaller spare is kept until a larger one exists, so a full disk only stops the growth.
 //!
 //! Invariants:
@@ -34,40 +34,37 @@
 //! Not here: bytes of records and headers (see `record`, `files`).
 
 mod reader;
+mod spares;
+mod term_index;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 
 use platform::disk::{BlockFile, DiskIo};
-use platform::{actor, machine};
 use raft::eraftpb::{Entry, HardState};
+use store::{ReplicaIdentity, open_as_stored, remove_if_present};
 
 use self::reader::SegmentReader;
+use self::spares::SparePool;
+use self::term_index::TermIndex;
 use super::files::{
-    LOG_FORMAT, PREPARING, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
-    SpareSegment, adopt_rebuilt, io_error, list, open_as_stored, open_file, prepare_spare,
-    promote_spare, remove_segment, retire_segment,
+    LOG_FORMAT, PREPARING, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError, SpareSegment,
+    adopt_rebuilt, io_error, list, open_file, prepare_spare, promote_spare, remove_segment,
+    retire_segment,
 };
 use super::record::{
-    CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
+    CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentId, claimed_size,
     decode, to_entry,
 };
 use super::{Log, RETAINED_BYTES, SMALL_SEGMENT_BYTES};
+use crate::entry::leader_id::leader_of;
 use crate::error::LogError;
-use crate::leader_id::leader_of;
-use crate::notes::remove_if_present;
 
 /// Bytes kept free in each segment for records that are not entries: truncate, hard state, opened
 /// and seal.
 pub(super) const CONTROL_RESERVE_BYTES: u64 = 4 * CONTROL_RECORD_SIZE;
-
-/// The maximum number of spares: one for the next roll, and one that a burst left. Others are
-/// removed.
-const SPARES_MAX: usize = 2;
 
 /// Segments grow only if the disk has this many times the new size available. So growth never takes
 /// the space that a nearly full disk needs for deleting.
@@ -78,10 +75,6 @@ const READ_WINDOW: usize = 256 << 10;
 
 /// A segment is replayed in this many reads.
 const READS_PER_SEGMENT: usize = 32;
-
-/// Nanoseconds to wait after a spare could not be made. The disk is full then, and each attempt
-/// costs system calls.
-const PREPARE_RETRY_NS: u64 = 500_000_000;
 
 /// How the log is opened.
 #[derive(Debug, Clone)]
@@ -103,21 +96,12 @@ pub(crate) struct SegmentedLog {
     config: LogConfig,
     /// Oldest first. The last one is being written. Never empty.
     segments: VecDeque<LogSegment>,
-    spares: Vec<SpareSegment>,
-    /// Size of the next spare that is made.
-    next_spare_bytes: u64,
+    spares: SparePool,
     /// The term and the id of each entry with a leader's id, by its index.
     leaders: BTreeMap<u64, (u64, u64)>,
-    preparer: Option<SparePreparer>,
-    /// A spare is being made.
-    preparing: bool,
-    /// When the last attempt to prepare a spare failed. None if it succeeded.
-    prepare_failed_ns: Option<u64>,
-    /// Whether that attempt failed for lack of disk space.
-    is_disk_full: bool,
     /// Where the next record goes in the last segment.
-    position: u64,
-    /// Records that are encoded and not written yet. They end at `position`.
+    write_offset: u64,
+    /// Records that are encoded and not written yet. They end at `write_offset`.
     buffer: Vec<u8>,
     /// Something was written since the last sync.
     unsynced: bool,
@@ -131,7 +115,7 @@ pub(crate) struct SegmentedLog {
 
 /// One segment and where its entries are.
 struct LogSegment {
-    stamp: SegmentStamp,
+    segment_id: SegmentId,
     capacity: u64,
     name: String,
     file: Arc<dyn BlockFile>,
@@ -143,29 +127,13 @@ struct LogSegment {
     offsets: Vec<u32>,
 }
 
-/// Makes spares on a thread of its own, because zero-filling one takes longer than a commit may.
-struct SparePreparer {
-    /// Takes the size of the spare.
-    requests: tokio::sync::mpsc::Sender<u64>,
-    outcomes: Receiver<Result<SpareSegment, LogError>>,
-}
-
-/// The terms of a contiguous range of indices, as runs.
-#[derive(Debug, Default)]
-struct TermIndex {
-    base_index: u64,
-    base_term: u64,
-    /// (first index of the run, term), ascending.
-    runs: VecDeque<(u64, u64)>,
-}
-
 impl SegmentedLog {
     /// Makes the first segment in an empty directory.
     pub(crate) fn create(config: LogConfig) -> Result<SegmentedLog, LogError> {
         let spare = prepare_spare(&*config.disk, config.first_segment_bytes)?;
         let mut log = SegmentedLog::empty(config);
         let header = log.write_header(&spare, 1)?;
-        let name = promote_spare(&*log.config.disk, &spare.name, header.stamp.epoch)?;
+        let name = promote_spare(&*log.config.disk, &spare.name, header.segment_id.epoch)?;
         log.push_segment(&header, name, spare.file);
         log.write_opened()?;
         Ok(log)
@@ -202,7 +170,7 @@ impl SegmentedLog {
             )));
         }
         if log.last_index < log.config.checkpoint {
-            // This comes before anything is written, because `survey` may still read what is left.
+            // This comes before anything is written, because `scan` may still read what is left.
             return Err(log.damaged(format!(
                 "it ends at entry {}, and the state holds entry {}",
                 log.last_index, log.config.checkpoint
@@ -213,28 +181,24 @@ impl SegmentedLog {
         log.hard_state.commit = log.hard_state.commit.max(log.terms.base_index);
 
         // A log that began smaller than it would now keeps its spare until it has a larger one,
-        // because the disk may have no room for that.
+        // because the disk may have no space for that.
         let first_bytes = log.config.first_segment_bytes;
         let smallest = log.last_segment().capacity.max(SMALL_SEGMENT_BYTES);
         log.config.first_segment_bytes = first_bytes.min(smallest);
         log.take_spares(spares)?;
-        log.next_spare_bytes = log.largest_file_bytes().max(first_bytes);
+        log.spares.next_bytes =
+            log.spares.largest_file_bytes(&log.config, &log.segments).max(first_bytes);
         log.write_opened()?;
         Ok(log)
     }
 
     fn empty(config: LogConfig) -> SegmentedLog {
         SegmentedLog {
-            next_spare_bytes: config.first_segment_bytes,
+            spares: SparePool::new(config.first_segment_bytes),
             config,
             segments: VecDeque::new(),
-            spares: Vec::new(),
             leaders: BTreeMap::new(),
-            preparer: None,
-            preparing: false,
-            prepare_failed_ns: None,
-            is_disk_full: false,
-            position: SEGMENT_HEADER_SIZE,
+            write_offset: SEGMENT_HEADER_SIZE,
             buffer: Vec::new(),
             unsynced: false,
             next_number: 1,
@@ -290,7 +254,7 @@ impl SegmentedLog {
         &mut self,
         epoch: u64,
         name: String,
-        seal: Option<SegmentStamp>,
+        seal: Option<SegmentId>,
     ) -> Result<(), LogError> {
         let disk = &*self.config.disk;
         let file = open_as_stored(disk, &name, u64::MAX).map_err(io_error("open", disk, &name))?;
@@ -303,9 +267,9 @@ impl SegmentedLog {
                 expected: self.config.identity.to_string(),
             });
         }
-        if header.stamp.epoch != epoch {
+        if header.segment_id.epoch != epoch {
             return Err(
-                self.damaged(format!("the header of {name} has epoch {}", header.stamp.epoch))
+                self.damaged(format!("the header of {name} has epoch {}", header.segment_id.epoch))
             );
         }
 
@@ -314,7 +278,7 @@ impl SegmentedLog {
             self.last_index = header.base_index;
             self.terms = TermIndex::new(header.base_index, header.base_term);
             self.hard_state = header.hard_state.clone();
-        } else if seal != Some(header.stamp) || header.first_number != self.next_number {
+        } else if seal != Some(header.segment_id) || header.first_number != self.next_number {
             return Err(self.damaged(format!(
                 "records before {name} are missing, from record {}",
                 self.next_number
@@ -355,7 +319,7 @@ impl SegmentedLog {
 
     fn push_segment(&mut self, header: &SegmentHeader, name: String, file: Arc<dyn BlockFile>) {
         self.segments.push_back(LogSegment {
-            stamp: header.stamp,
+            segment_id: header.segment_id,
             capacity: header.segment_bytes,
             name,
             file,
@@ -363,32 +327,32 @@ impl SegmentedLog {
             first_index: 0,
             offsets: Vec::new(),
         });
-        self.position = SEGMENT_HEADER_SIZE;
+        self.write_offset = SEGMENT_HEADER_SIZE;
     }
 
     /// Replays the records of the last segment. Returns the seal at its end, if there is one.
-    fn replay_last(&mut self) -> Result<Option<SegmentStamp>, LogError> {
+    fn replay_last(&mut self) -> Result<Option<SegmentId>, LogError> {
         let mut reader =
             SegmentReader::new(self.last_segment().capacity as usize / READS_PER_SEGMENT);
 
-        let mut position = SEGMENT_HEADER_SIZE;
+        let mut offset = SEGMENT_HEADER_SIZE;
         let mut seal = None;
         while seal.is_none() {
             let segment = self.last_segment();
-            match reader.record(segment, position).map_err(|it| self.read_error(segment, it))? {
+            match reader.record(segment, offset).map_err(|it| self.read_error(segment, it))? {
                 Some(found) if self.continues(&found) => {
                     self.next_number = found.number + 1;
-                    seal = self.replay_record(&found, position)?;
-                    position += found.size as u64;
+                    seal = self.replay_record(&found, offset)?;
+                    offset += found.size as u64;
                 }
                 _ => break,
             }
         }
 
         if seal.is_none() {
-            self.check_never_synced(&mut reader, position)?;
+            self.check_never_synced(&mut reader, offset)?;
         }
-        self.position = position;
+        self.write_offset = offset;
         Ok(seal)
     }
 
@@ -409,8 +373,8 @@ impl SegmentedLog {
     fn replay_record(
         &mut self,
         found: &DecodedRecord<'_>,
-        position: u64,
-    ) -> Result<Option<SegmentStamp>, LogError> {
+        offset: u64,
+    ) -> Result<Option<SegmentId>, LogError> {
         match found.record {
             LogRecord::Entry { index, term, data, .. } => {
                 if index != self.last_index + 1 || term < self.terms.last() {
@@ -421,7 +385,7 @@ impl SegmentedLog {
                         self.terms.last()
                     )));
                 }
-                self.note_entry(index, term, data, position);
+                self.note_entry(index, term, data, offset);
             }
             LogRecord::HardState { term, vote, commit } => {
                 self.hard_state = HardState { term, vote, commit, ..HardState::default() };
@@ -437,7 +401,7 @@ impl SegmentedLog {
             LogRecord::Reset { index, term } => self.forget_entries(index, term),
             LogRecord::Opened { .. } => {}
             LogRecord::Seal { next_epoch, next_salt } => {
-                return Ok(Some(SegmentStamp { epoch: next_epoch, salt: next_salt }));
+                return Ok(Some(SegmentId { epoch: next_epoch, salt: next_salt }));
             }
             LogRecord::Unknown { kind } => {
                 return Err(self
@@ -447,24 +411,20 @@ impl SegmentedLog {
         Ok(None)
     }
 
-    /// Checks that the missing record at `position` was never durable. Fails if a later record says
+    /// Checks that the missing record at `offset` was never durable. Fails if a later record says
     /// that it was.
-    fn check_never_synced(
-        &self,
-        reader: &mut SegmentReader,
-        position: u64,
-    ) -> Result<(), LogError> {
+    fn check_never_synced(&self, reader: &mut SegmentReader, offset: u64) -> Result<(), LogError> {
         let segment = self.last_segment();
         let read_error = |error| self.read_error(segment, error);
 
-        let mut at = position;
+        let mut at = offset;
         while at < segment.capacity {
             if let Some(found) = reader.record(segment, at).map_err(read_error)?
                 && found.number >= self.next_number
                 && found.synced >= self.next_number
             {
                 return Err(self.damaged(format!(
-                    "record {} at byte {position} of {} is unreadable, and record {} says that \
+                    "record {} at byte {offset} of {} is unreadable, and record {} says that \
                      it was durable",
                     self.next_number, segment.name, found.number
                 )));
@@ -476,16 +436,12 @@ impl SegmentedLog {
 
     /// Finishes a roll that a crash interrupted after the seal and before the rename of the next
     /// segment.
-    fn finish_roll(
-        &mut self,
-        next: SegmentStamp,
-        spares: &mut Vec<String>,
-    ) -> Result<(), LogError> {
+    fn finish_roll(&mut self, next: SegmentId, spares: &mut Vec<String>) -> Result<(), LogError> {
         for at in 0..spares.len() {
             let spare = spares[at].clone();
             let file = open_file(&*self.config.disk, &spare)?;
             let Ok(header) = self.read_header(&*file, &spare) else { continue };
-            if header.stamp == next && header.first_number == self.next_number {
+            if header.segment_id == next && header.first_number == self.next_number {
                 spares.remove(at);
                 let name = promote_spare(&*self.config.disk, &spare, next.epoch)?;
                 self.push_segment(&header, name, file);
@@ -501,8 +457,8 @@ impl SegmentedLog {
             let disk = &*self.config.disk;
             let file = open_file(disk, &name)?;
             let bytes = file.length().map_err(io_error("look at", disk, &name))?;
-            if self.wants_spare(bytes) {
-                self.add_spare(SpareSegment { name, file, bytes });
+            if self.spares.wants(&self.config, bytes) {
+                self.spares.add(&self.config, SpareSegment { name, file, bytes });
             } else {
                 remove_segment(disk, &name)?;
             }
@@ -513,7 +469,7 @@ impl SegmentedLog {
     /// Starts a new range of record numbers and makes durable whatever a killed process left in the
     /// page cache.
     fn write_opened(&mut self) -> Result<(), LogError> {
-        if self.position + 2 * CONTROL_RECORD_SIZE > self.last_segment().capacity {
+        if self.write_offset + 2 * CONTROL_RECORD_SIZE > self.last_segment().capacity {
             self.roll()?;
         }
         let previous = self.next_number - 1;
@@ -530,20 +486,20 @@ impl SegmentedLog {
         self.segments.back().expect("a log has a segment from its creation on")
     }
 
-    /// Appends a record. Rolls first if the last segment has no room for it.
+    /// Appends a record. Rolls first if the last segment has no space for it.
     fn put(&mut self, record: &LogRecord<'_>) -> Result<u64, LogError> {
-        if self.position + record.size() + CONTROL_RECORD_SIZE > self.last_segment().capacity {
+        if self.write_offset + record.size() + CONTROL_RECORD_SIZE > self.last_segment().capacity {
             self.roll()?;
         }
         Ok(self.encode(record))
     }
 
     fn encode(&mut self, record: &LogRecord<'_>) -> u64 {
-        let at = self.position;
+        let at = self.write_offset;
         let before = self.buffer.len();
-        let stamp = self.last_segment().stamp;
-        record.encode(&mut self.buffer, stamp, self.next_number, self.synced_number);
-        self.position += (self.buffer.len() - before) as u64;
+        let segment_id = self.last_segment().segment_id;
+        record.encode(&mut self.buffer, segment_id, self.next_number, self.synced_number);
+        self.write_offset += (self.buffer.len() - before) as u64;
         self.next_number += 1;
         at
     }
@@ -552,7 +508,7 @@ impl SegmentedLog {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let at = self.position - self.buffer.len() as u64;
+        let at = self.write_offset - self.buffer.len() as u64;
         let segment = self.last_segment();
         let written = segment.file.write_at(at, &[&self.buffer]);
         written.map_err(io_error("write", &*self.config.disk, &segment.name))?;
@@ -564,33 +520,33 @@ impl SegmentedLog {
     /// Seals the last segment and begins the next one. Opening relies on the order of these steps:
     /// header, seal, name.
     fn roll(&mut self) -> Result<(), LogError> {
-        let spare = self.take_spare()?;
+        let spare = self.spares.take(&self.config, &self.segments)?;
         let seal_number = self.next_number;
         let header = self.write_header(&spare, seal_number + 1)?;
 
         self.encode(&LogRecord::Seal {
-            next_epoch: header.stamp.epoch,
-            next_salt: header.stamp.salt,
+            next_epoch: header.segment_id.epoch,
+            next_salt: header.segment_id.salt,
         });
         self.write_out()?;
         self.sync()?;
         wire::failpoint::hit("consensus_segment_rolled");
 
-        let name = promote_spare(&*self.config.disk, &spare.name, header.stamp.epoch)?;
+        let name = promote_spare(&*self.config.disk, &spare.name, header.segment_id.epoch)?;
         self.push_segment(&header, name, spare.file);
         self.rolls += 1;
         self.plan_growth();
         Ok(())
     }
 
-    /// Makes the next spare twice as large as the last segment, if the disk has plenty of room.
+    /// Makes the next spare twice as large as the last segment, if the disk has plenty of space.
     fn plan_growth(&mut self) {
         let doubled = (2 * self.last_segment().capacity).min(self.config.segment_bytes);
-        if doubled > self.next_spare_bytes
+        if doubled > self.spares.next_bytes
             && let Ok(space) = self.config.disk.space()
             && space.available >= GROWTH_FREE_FACTOR * doubled
         {
-            self.next_spare_bytes = doubled;
+            self.spares.next_bytes = doubled;
         }
     }
 
@@ -600,10 +556,10 @@ impl SegmentedLog {
         spare: &SpareSegment,
         first_number: u64,
     ) -> Result<SegmentHeader, LogError> {
-        let epoch = self.segments.back().map_or(0, |segment| segment.stamp.epoch) + 1;
+        let epoch = self.segments.back().map_or(0, |segment| segment.segment_id.epoch) + 1;
         let header = SegmentHeader {
             identity: self.config.identity,
-            stamp: SegmentStamp { epoch, salt: wire::random::u64() as u32 },
+            segment_id: SegmentId { epoch, salt: wire::random::u64() as u32 },
             first_number,
             base_index: self.last_index,
             base_term: self.terms.last(),
@@ -618,140 +574,24 @@ impl SegmentedLog {
         Ok(header)
     }
 
-    // Spares.
-
-    /// Returns the size of the spares, or 0 if there is none.
-    fn spare_bytes(&self) -> u64 {
-        self.spares.last().map_or(0, |spare| spare.bytes)
-    }
-
-    /// Returns the size to which the segments have grown, within the configured sizes.
-    fn largest_file_bytes(&self) -> u64 {
-        let capacities = self.segments.iter().map(|segment| segment.capacity);
-        let largest = capacities.fold(self.spare_bytes(), u64::max);
-        largest.clamp(self.config.first_segment_bytes, self.config.segment_bytes)
-    }
-
-    /// Returns whether there is no spare, or only a smaller one than the log should have.
-    fn lacks_spare(&self) -> bool {
-        self.spare_bytes() < self.next_spare_bytes
-    }
-
-    /// Returns whether a file of this size is worth keeping as a spare.
-    fn wants_spare(&self, bytes: u64) -> bool {
-        let is_usable =
-            (self.config.first_segment_bytes..=self.config.segment_bytes).contains(&bytes);
-        let is_one_more = bytes == self.spare_bytes() && self.spares.len() < SPARES_MAX;
-        is_usable && (bytes > self.spare_bytes() || is_one_more)
-    }
-
-    /// Adds a spare, and removes those that are smaller.
-    fn add_spare(&mut self, spare: SpareSegment) {
-        for smaller in self.spares.extract_if(.., |other| other.bytes < spare.bytes) {
-            // If this fails, the next opening removes the file.
-            let _ = self.config.disk.remove(&smaller.name);
-        }
-        self.spares.push(spare);
-    }
-
-    fn take_spare(&mut self) -> Result<SpareSegment, LogError> {
-        if self.spares.is_empty() && self.preparing {
-            self.poll_preparing(true);
-        }
-        match self.spares.pop() {
-            Some(spare) => Ok(spare),
-            None => prepare_spare(&*self.config.disk, self.next_spare_bytes),
-        }
-    }
-
-    fn start_preparing(&mut self) {
-        let now = wire::clock::steady_ns();
-        if self.preparing || self.prepare_failed_ns.is_some_and(|at| now < at + PREPARE_RETRY_NS) {
-            return;
-        }
-
-        if machine::is_simulated() {
-            // A simulated machine has one thread, which must not wait for another.
-            self.prepared(prepare_spare(&*self.config.disk, self.next_spare_bytes));
-            return;
-        }
-
-        if self.preparer.is_none() {
-            match SparePreparer::start(&self.config) {
-                Ok(preparer) => self.preparer = Some(preparer),
-                Err(error) => {
-                    tracing::warn!(
-                        group = %self.config.name,
-                        %error,
-                        "cannot start a thread to prepare log segments"
-                    );
-                    (self.prepare_failed_ns, self.is_disk_full) = (Some(now), false);
-                    return;
-                }
-            }
-        }
-
-        let request = |preparer: &SparePreparer| preparer.requests.try_send(self.next_spare_bytes);
-        self.preparing = self.preparer.as_ref().is_some_and(|preparer| request(preparer).is_ok());
-    }
-
-    /// Takes over a spare if the preparer has finished one. Waits for it if `wait` is set.
-    fn poll_preparing(&mut self, wait: bool) {
-        let Some(preparer) = self.preparer.as_ref().filter(|_| self.preparing) else { return };
-        let outcome = if wait {
-            preparer.outcomes.recv().ok()
-        } else {
-            match preparer.outcomes.try_recv() {
-                Ok(outcome) => Some(outcome),
-                Err(TryRecvError::Empty) => return,
-                Err(TryRecvError::Disconnected) => None,
-            }
-        };
-
-        self.preparing = false;
-        match outcome {
-            Some(outcome) => self.prepared(outcome),
-            None => {
-                self.preparer = None;
-                self.prepare_failed_ns = Some(wire::clock::steady_ns());
-                self.is_disk_full = false;
-            }
-        }
-    }
-
-    fn prepared(&mut self, outcome: Result<SpareSegment, LogError>) {
-        match outcome {
-            Ok(spare) => {
-                self.prepare_failed_ns = None;
-                self.add_spare(spare);
-            }
-            Err(error) => {
-                if self.prepare_failed_ns.is_none() {
-                    tracing::warn!(group = %self.config.name, %error, "no spare log segment");
-                }
-                self.prepare_failed_ns = Some(wire::clock::steady_ns());
-                self.is_disk_full = matches!(error, LogError::Full { .. });
-                self.next_spare_bytes = self.largest_file_bytes();
-            }
-        }
-    }
-
     /// Returns how many bytes of records are certain to fit.
     fn free_bytes(&self) -> u64 {
         let here =
-            self.last_segment().capacity.saturating_sub(self.position + CONTROL_RESERVE_BYTES);
-        here.max(self.spare_bytes().saturating_sub(SEGMENT_HEADER_SIZE + CONTROL_RESERVE_BYTES))
+            self.last_segment().capacity.saturating_sub(self.write_offset + CONTROL_RESERVE_BYTES);
+        here.max(
+            self.spares.ready_bytes().saturating_sub(SEGMENT_HEADER_SIZE + CONTROL_RESERVE_BYTES),
+        )
     }
 
     // The entries' index in memory.
 
-    fn note_entry(&mut self, index: u64, term: u64, data: &[u8], position: u64) {
+    fn note_entry(&mut self, index: u64, term: u64, data: &[u8], offset: u64) {
         self.leaders.extend(leader_of(data).map(|leader| (index, (term, leader))));
         let segment = self.segments.back_mut().expect("a log has a segment from its creation on");
         if segment.offsets.is_empty() {
             segment.first_index = index;
         }
-        segment.offsets.push(position as u32);
+        segment.offsets.push(offset as u32);
         self.terms.push(index, term);
         self.last_index = index;
     }
@@ -863,8 +703,8 @@ impl Log for SegmentedLog {
         }
 
         for entry in entries {
-            let position = self.put(&LogRecord::of_entry(entry))?;
-            self.note_entry(entry.index, entry.term, &entry.data, position);
+            let offset = self.put(&LogRecord::of_entry(entry))?;
+            self.note_entry(entry.index, entry.term, &entry.data, offset);
         }
 
         if *hard_state != self.hard_state {
@@ -919,20 +759,20 @@ impl Log for SegmentedLog {
         if self.free_bytes() >= size + keep {
             return true;
         }
-        self.poll_preparing(false);
-        if self.lacks_spare() {
-            self.start_preparing();
-            self.poll_preparing(true);
+        self.spares.poll_preparing(&self.config, &self.segments, false);
+        if self.spares.needs_refill() {
+            self.spares.start_preparing(&self.config, &self.segments);
+            self.spares.poll_preparing(&self.config, &self.segments, true);
         }
         self.free_bytes() >= size + keep
     }
 
     fn is_short_of(&self, size: u64) -> bool {
-        self.prepare_failed_ns.is_some() && self.free_bytes() < size
+        self.spares.prepare_failed_ns.is_some() && self.free_bytes() < size
     }
 
     fn is_faulted(&self) -> bool {
-        self.prepare_failed_ns.is_some() && !self.is_disk_full
+        self.spares.is_faulted()
     }
 
     fn compact(&mut self, index: u64) -> Result<(), LogError> {
@@ -950,10 +790,10 @@ impl Log for SegmentedLog {
             debug_assert!(next.offsets.is_empty() || next.first_index == base + 1);
 
             let (name, file, bytes) = (oldest.name.clone(), oldest.file.clone(), oldest.capacity);
-            let epoch = oldest.stamp.epoch;
-            if self.wants_spare(bytes) {
+            let epoch = oldest.segment_id.epoch;
+            if self.spares.wants(&self.config, bytes) {
                 let spare = retire_segment(&*self.config.disk, &name, epoch, file, bytes)?;
-                self.add_spare(spare);
+                self.spares.add(&self.config, spare);
             } else {
                 remove_segment(&*self.config.disk, &name)?;
             }
@@ -982,7 +822,7 @@ impl Log for SegmentedLog {
         let mut next = low;
         for (index, offset) in (low..high).zip(offsets) {
             let rest = bytes.get((u64::from(*offset) - start) as usize..).unwrap_or_default();
-            match decode(rest, segment.stamp).map(|found| found.record) {
+            match decode(rest, segment.segment_id).map(|found| found.record) {
                 Some(LogRecord::Entry { index: found, .. }) if found == index => next = index + 1,
                 // The window may end inside this entry. The next call begins with it.
                 _ if index > low => break,
@@ -997,8 +837,8 @@ impl Log for SegmentedLog {
     }
 
     fn roll_early(&mut self) -> Result<bool, LogError> {
-        if self.spares.is_empty() {
-            self.start_preparing();
+        if self.spares.ready.is_empty() {
+            self.spares.start_preparing(&self.config, &self.segments);
             return Ok(false);
         }
         self.roll().map(|()| true)
@@ -1009,7 +849,7 @@ impl Log for SegmentedLog {
     }
 
     fn bytes_after(&self, index: u64) -> u64 {
-        let (mut bytes, mut unused) = (0, self.last_segment().capacity - self.position);
+        let (mut bytes, mut unused) = (0, self.last_segment().capacity - self.write_offset);
         for segment in self.segments.iter().rev() {
             let skipped = (index + 1).saturating_sub(segment.first_index) as usize;
             let end = segment.capacity - std::mem::take(&mut unused);
@@ -1024,14 +864,14 @@ impl Log for SegmentedLog {
     }
 
     fn maintain(&mut self) {
-        self.poll_preparing(false);
+        self.spares.poll_preparing(&self.config, &self.segments, false);
         // After a roll the old segment is soon recycled. Make a new one only if that takes longer
         // than half a segment, or if the log is growing.
         let capacity = self.last_segment().capacity;
-        let is_growing = self.next_spare_bytes > capacity;
-        let waiting = self.rolls > 0 && self.position < capacity / 2 && !is_growing;
-        if self.lacks_spare() && !waiting {
-            self.start_preparing();
+        let is_growing = self.spares.next_bytes > capacity;
+        let waiting = self.rolls > 0 && self.write_offset < capacity / 2 && !is_growing;
+        if self.spares.needs_refill() && !waiting {
+            self.spares.start_preparing(&self.config, &self.segments);
         }
     }
 
@@ -1044,76 +884,8 @@ impl Drop for SegmentedLog {
     fn drop(&mut self) {
         // Otherwise the spare could appear in a directory that another instance has opened in the
         // meantime.
-        if self.preparing {
-            self.poll_preparing(true);
-        }
-    }
-}
-
-impl SparePreparer {
-    fn start(config: &LogConfig) -> io::Result<SparePreparer> {
-        let (requests, inbox) = tokio::sync::mpsc::channel(1);
-        let (sender, outcomes): (SyncSender<_>, _) = sync_channel(1);
-        let disk = Arc::clone(&config.disk);
-        actor::start(
-            &format!("{}-prepare", config.name),
-            inbox,
-            move |requests: &mut Vec<u64>| {
-                for segment_bytes in requests.drain(..) {
-                    if sender.send(prepare_spare(&*disk, segment_bytes)).is_err() {
-                        return ControlFlow::Break(());
-                    }
-                }
-                ControlFlow::Continue(())
-            },
-        )?;
-        Ok(SparePreparer { requests, outcomes })
-    }
-}
-
-impl TermIndex {
-    fn new(base_index: u64, base_term: u64) -> Self {
-        TermIndex { base_index, base_term, runs: VecDeque::new() }
-    }
-
-    fn push(&mut self, index: u64, term: u64) {
-        if self.runs.back().is_none_or(|(_, last)| *last != term) {
-            self.runs.push_back((index, term));
-        }
-    }
-
-    /// Returns the term of the last entry, or of the base if there is none.
-    fn last(&self) -> u64 {
-        self.runs.back().map_or(self.base_term, |(_, term)| *term)
-    }
-
-    /// Returns the term of an index at or above the base.
-    fn at(&self, index: u64) -> Option<u64> {
-        if index < self.base_index {
-            return None;
-        }
-        if index == self.base_index {
-            return Some(self.base_term);
-        }
-        let run = self.runs.partition_point(|(first, _)| *first <= index).checked_sub(1)?;
-        Some(self.runs[run].1)
-    }
-
-    fn cut_from(&mut self, from: u64, previous_term: u64) {
-        while self.runs.back().is_some_and(|(first, _)| *first >= from) {
-            self.runs.pop_back();
-        }
-        if from <= self.base_index {
-            // The base still counted entries that had been cut before their segment was recycled.
-            *self = TermIndex::new(from - 1, previous_term);
-        }
-    }
-
-    fn forget_to(&mut self, index: u64) {
-        self.base_term = self.at(index).expect("only what was noted is forgotten");
-        self.base_index = index;
-        while self.runs.get(1).is_some_and(|(first, _)| *first <= index + 1) {
-            self.runs.pop_front();
+        if self.spares.preparing {
+            self.spares.poll_preparing(&self.config, &self.segments, true);
         }
     }
 }

@@ -6,7 +6,11 @@
 use std::sync::Arc;
 
 use platform::disk::{DiskIo, OpenMode};
-use raft::eraftpb::{ConfState, Entry as RaftEntry, EntryType};
+use raft::eraftpb::{Entry as RaftEntry, EntryType};
+use store::{
+    AppliedProgress, MemberRoles, ReceiverSlot, STATE, STATE_NEW, SnapshotError, SnapshotReceiver,
+    StateConfig, StateFile, StoreError,
+};
 use wire::recovery::{Era, Position};
 use wire::upgrade::FeatureLevel;
 
@@ -14,13 +18,12 @@ use super::RecoveryPlan;
 use super::sources::BaseFile;
 use crate::backup::SnapshotReader;
 use crate::config::GroupConfig;
-use crate::error::{RestoreError, SnapshotError, StoreError};
-use crate::group::open::{create_log, open_reserve, state_config};
+use crate::entry::level;
+use crate::error::{OpenError, RestoreError};
+use crate::history;
 use crate::machine::{Entry, Restoration, StateMachine};
 use crate::replica::ReplicaDir;
-use crate::state::snapshot::{ReceiverSlot, SnapshotReceiver};
-use crate::state::{AppliedProgress, STATE, STATE_NEW, StateConfig, StateFile};
-use crate::{history, level};
+use crate::replica::setup::{create_log, open_reserve, state_config};
 
 /// The number of rows after which a replay makes a checkpoint, so that redb reuses freed pages.
 const CHECKPOINT_ROWS: u64 = 1 << 17;
@@ -49,7 +52,8 @@ pub(super) fn build<M: StateMachine + Default>(
     let (state, mut progress) = match &plan.base.file {
         BaseFile::State(from, identity) => {
             copy_unless_moved(&**from, &*config.disk)?;
-            StateFile::open(&StateConfig { identity: *identity, ..own.clone() })?
+            StateFile::open(&StateConfig { identity: *identity, ..own.clone() })
+                .map_err(OpenError::from)?
         }
         BaseFile::Snapshot(..) => receive(plan, own.clone())?.finish()?.install()?,
     };
@@ -59,14 +63,14 @@ pub(super) fn build<M: StateMachine + Default>(
         false => Restoration { is_open: false, is_confirmed: false, ..restoration },
     };
 
-    // The new replica is the only voter. The first start resets its log, because of the mark.
+    // The new replica is the only voter. The first start resets its log, because of `installed`.
     let (me, last, position) = (config.me(), progress.position, plan.position_in(era));
     progress.former.extend(progress.members.iter().map(|old| old.raft_id));
     progress.former.retain(|raft_id| *raft_id != me.raft_id);
     progress = AppliedProgress {
         applied_index: position.index,
         applied_term: position.term,
-        conf_state: ConfState { voters: vec![me.raft_id], ..ConfState::default() },
+        roles: MemberRoles { voters: vec![me.raft_id], ..MemberRoles::default() },
         members: vec![me],
         installed: true,
         level: progress.level.max(FeatureLevel::V0_5),

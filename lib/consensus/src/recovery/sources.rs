@@ -7,27 +7,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use platform::disk::{BlockFile, DiskIo, OpenMode};
-use raft::eraftpb::{ConfState, Entry, EntryType};
+use raft::eraftpb::{Entry, EntryType};
+use store::{
+    AppliedProgress, Marker, MemberRoles, REPLAY_BLOCKED, ReplicaIdentity, STATE, SnapshotError,
+    Table, read_all_rows, read_head, with_causes,
+};
 use uuid::Uuid;
 use wire::clock::UnixMs;
 use wire::group::Member;
 use wire::recovery::{LogCursor, Position};
 
-use crate::abort::with_causes;
 use crate::backup::SnapshotReader;
 use crate::backup::files::{BackupFile, ENTRIES, SNAPSHOT};
-use crate::error::{OpenError, RestoreError, SnapshotError};
+use crate::error::{OpenError, RestoreError};
 use crate::history;
-use crate::log::{LogSurvey, ReplicaIdentity, identity_of_log};
+use crate::log::{LogScan, identity_of_log};
 use crate::machine::{CommandSummary, PreservedRow, StateMachine};
-use crate::members::{Membership, VoterSets};
-use crate::notes::{Note, REPLAY_BLOCKED};
-use crate::quarantine::QUARANTINE_FILE;
-use crate::replica::IDENTITY;
-use crate::state::{AppliedProgress, STATE, check_level, read_all_rows, read_head};
-use crate::store::Table;
+use crate::members::{Membership, VoterSets, conf_state_of};
+use crate::replica::quarantine::QUARANTINE_FILE;
+use crate::replica::{IDENTITY, check_level};
 
-/// What a survey needs to know about a group and its state machine.
+/// What the planner needs to know about a group and its state machine.
 pub(crate) struct MachineFacts {
     group: String,
     cluster_id: Uuid,
@@ -92,7 +92,7 @@ impl Base {
         file: BaseFile,
         cursor: LogCursor,
         all: &[Member],
-        roles: &ConfState,
+        roles: &MemberRoles,
     ) -> Self {
         Self {
             name: name.to_owned(),
@@ -145,7 +145,7 @@ impl Base {
             taken_ms: Some(reader.taken_ms),
             state_bytes: head.file_bytes,
             sort_bytes,
-            ..Self::new(name, file, head.cursor(), &head.members, &head.conf_state)
+            ..Self::new(name, file, head.cursor(), &head.members, &head.roles)
         };
         reader.check(u64::MAX, &mut |table, row_key, value| {
             base.note_row(facts, table, row_key, value)
@@ -159,8 +159,8 @@ impl Base {
         (identity, progress): &(ReplicaIdentity, AppliedProgress),
     ) -> std::io::Result<Self> {
         let file = BaseFile::State(Arc::clone(disk), *identity);
-        let AppliedProgress { members, conf_state, .. } = progress;
-        let mut base = Self::new(&disk.name(), file, progress.cursor(), members, conf_state);
+        let AppliedProgress { members, roles, .. } = progress;
+        let mut base = Self::new(&disk.name(), file, progress.cursor(), members, roles);
         base.state_bytes = disk.open(STATE, OpenMode::Existing)?.length()?;
         let hash = read_all_rows(&**disk, &mut |table, row_key, value| {
             base.note_row(facts, table, row_key, value);
@@ -170,14 +170,15 @@ impl Base {
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
         base.is_intact = hash == Some(progress.state_hash) && !has(QUARANTINE_FILE);
         let blocked =
-            Note::read(&**disk, REPLAY_BLOCKED).ok().flatten().map(|note| note.numbers[0]);
+            Marker::read(&**disk, REPLAY_BLOCKED).ok().flatten().map(|marker| marker.numbers[0]);
         base.blocked_index = blocked.filter(|index| !base.is_intact && *index > base.cursor.index);
 
         // A replica without peers also starts with damaged rows.
-        let is_alone = Membership::new(conf_state.clone(), members, &[]).is_alone(identity.raft_id);
+        let is_alone =
+            Membership::new(conf_state_of(roles), members, &[]).is_alone(identity.raft_id);
         let checkpoint = (progress.applied_index, progress.applied_term);
         let has_log = progress.installed
-            || LogSurvey::read(&**disk, *identity, checkpoint)
+            || LogScan::read(&**disk, *identity, checkpoint)
                 .is_ok_and(|it| it.is_lossless(is_alone));
         let is_usable = base.is_intact || (is_alone && hash.is_none() && !has(REPLAY_BLOCKED));
         base.voter = (has_log && is_usable && has(IDENTITY)).then_some(identity.raft_id);
@@ -188,7 +189,7 @@ impl Base {
 /// An entry that a plan must know: the id of a leader, or the last entry of a term or of the
 /// committed part.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LogMark {
+pub(super) struct LeaderChange {
     pub(super) index: u64,
     pub(super) term: u64,
     pub(super) leader: Option<u64>,
@@ -209,7 +210,7 @@ pub(crate) struct LogRange {
     /// A position in the same history.
     anchor: Position,
     /// By index. The last entry is among them.
-    pub(super) marks: Vec<LogMark>,
+    pub(super) leader_changes: Vec<LeaderChange>,
     /// The voters after each committed change of membership, by its index. They are not named at
     /// the end of a joint change, nor in a backup.
     pub(super) voters: BTreeMap<u64, Option<VoterSets>>,
@@ -239,7 +240,7 @@ impl LogRange {
             file,
             after: (entries[0].index - 1, term_before),
             anchor,
-            marks: Vec::new(),
+            leader_changes: Vec::new(),
             voters: changes.map(|it| (it.index, VoterSets::after(it))).collect(),
             committed: commit.min(entries[entries.len() - 1].index),
             time_ms: None,
@@ -251,7 +252,7 @@ impl LogRange {
             let leader = history::leader_of(data);
             let ends_term = entries.get(at + 1).is_none_or(|next| next.term != *term);
             if leader.is_some() || ends_term || *index == commit {
-                range.marks.push(LogMark { index: *index, term: *term, leader });
+                range.leader_changes.push(LeaderChange { index: *index, term: *term, leader });
             }
             let summary = (facts.describe)(data);
             range.time_ms = summary.time_ms.or(range.time_ms);
@@ -268,7 +269,7 @@ impl LogRange {
 
     /// Returns the term and the index of its last entry.
     pub(super) fn last(&self) -> (u64, u64) {
-        self.marks.last().map_or((0, 0), |mark| (mark.term, mark.index))
+        self.leader_changes.last().map_or((0, 0), |change| (change.term, change.index))
     }
 
     /// Returns whether it has the entry after `end`, in the same history as far as that shows.
@@ -277,14 +278,18 @@ impl LogRange {
             return false;
         }
         // Entries of one term follow one another, whatever was before them.
-        let next = self.marks.iter().find(|mark| mark.index >= end.index).map(|mark| mark.term);
+        let next = self
+            .leader_changes
+            .iter()
+            .find(|change| change.index >= end.index)
+            .map(|change| change.term);
         let term = if end.index == self.after.0 { self.after.1.or(next) } else { next };
 
         let Position { era, leader, term: led_term, .. } = end.position;
         let is_other =
             |other: Option<u64>, term| term == led_term && other.is_some_and(|it| it != leader);
         let anchor = Some(self.anchor).filter(|anchor| !anchor.is_none());
-        let is_fork = self.marks.iter().any(|mark| is_other(mark.leader, mark.term))
+        let is_fork = self.leader_changes.iter().any(|change| is_other(change.leader, change.term))
             || anchor.is_some_and(|it| it.era != era || is_other(Some(it.leader), it.term));
         term == Some(end.term) && (end.position.is_none() || !is_fork)
     }
@@ -293,8 +298,8 @@ impl LogRange {
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, RestoreError> {
         Ok(match &self.file {
             RangeFile::Segments(identity) => {
-                let survey = LogSurvey::read(&*self.disk, *identity, (0, 0));
-                survey.map_err(OpenError::from)?.into_entries()
+                let scan = LogScan::read(&*self.disk, *identity, (0, 0));
+                scan.map_err(OpenError::from)?.into_entries()
             }
             RangeFile::Backup(file) => {
                 backup_entries(&*self.disk, file)?.map_or(Vec::new(), |it| it.2)
@@ -349,14 +354,14 @@ pub(super) fn read_dir(
     }
     if let Some(identity) = identity_of_log(&**disk) {
         facts.refuse_foreign(&**disk, identity.cluster_id)?;
-        match LogSurvey::read(&**disk, identity, (0, 0)) {
-            Ok(survey) => {
-                let (commit, mut terms) = (survey.commit(), survey.base_terms.clone());
+        match LogScan::read(&**disk, identity, (0, 0)) {
+            Ok(scan) => {
+                let (commit, mut terms) = (scan.commit(), scan.base_terms.clone());
                 // A plan takes a range up to its end, so one must end before a blocked entry.
                 let blocked = bases.first().and_then(|base| base.blocked_index);
                 let follows =
                     |a: &Entry, b: &Entry| a.index + 1 == b.index && Some(b.index) != blocked;
-                for entries in survey.into_entries().chunk_by(follows) {
+                for entries in scan.into_entries().chunk_by(follows) {
                     let before = (terms.get(&(entries[0].index - 1)).copied(), anchor);
                     let file = (disk, RangeFile::Segments(identity));
                     ranges.push(LogRange::new(facts, file, entries, before, commit));

@@ -1,12 +1,14 @@
 //! Groups of several voters: elections, replication, failover, and what proposers and readers get.
 
-use crate::common::net::{TestCluster, member};
-use crate::common::{REGISTER, Registers, survey};
 use bytes::Bytes;
 use consensus::{
-    ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError, Rows,
+    ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError,
 };
+use store::Rows;
 use wire::group::{MemberRole, MembershipChange};
+
+use crate::common::net::{TestCluster, member};
+use crate::common::{REGISTER, Registers, survey};
 
 async fn set(
     net: &TestCluster,

@@ -10,8 +10,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
+use store::Rows;
+
 use crate::common::{COUNTER, checked_hash, open, propose, read};
-use consensus::Rows;
 
 /// Tells the child where to work. Without it the child test does nothing.
 const DIR_VARIABLE: &str = "FERROZONE_CRASH_TEST_DIR";

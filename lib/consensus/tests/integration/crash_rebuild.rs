@@ -7,17 +7,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::{COUNTER, REGISTER, Registers, propose, read, recover, survey};
 use consensus::{
     BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, Group, GroupConfig, GroupService,
-    OpenError, Rows, backup_end,
+    OpenError, backup_end,
 };
 use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use platform::task;
+use store::Rows;
 use wire::group::{ProtectionInfo, ProtectionState};
 use wire::recovery::{DiskOffer, GroupReply, GroupRequest, ShowStamps};
+
+use crate::common::{COUNTER, REGISTER, Registers, propose, read, recover, survey};
 
 const STATE: &str = "state.redb";
 /// The directory of the backup. The group has none if it does not exist.
@@ -490,7 +492,7 @@ async fn without_a_backup_a_replay_stops_at_a_damaged_row_until_it_is_recovered(
     let (found, untried) = (survey_of(&disk), duplicate(&disk));
     untried.remove("replay.blocked").unwrap();
     let whole = survey_of(&untried);
-    let end_of = |found: &consensus::GroupSurvey| found.plans()[0].end().index;
+    let end_of = |found: &consensus::RecoveryPlanner| found.plans()[0].end().index;
     assert!(end_of(&found) < end_of(&whole));
     let [disk, other] = [(); 2].map(|()| SimulatedDisk::new(DISK_BYTES));
     assert!(recover(&found, &config(&disk)));

@@ -1,4 +1,4 @@
-//! A file system that is really full: the group refuses what needs room, reads and deletes, and
+//! A file system that is really full: the group refuses what needs space, reads and deletes, and
 //! recovers by itself.
 //!
 //! The test runs itself in a mount namespace of its own with a small tmpfs, which disappears with
@@ -44,7 +44,7 @@ fn a_full_disk_refuses_reads_deletes_and_recovers() {
     assert!(output.status.success() && text.contains("1 passed"), "{text}");
 }
 
-/// Proposes until the disk is found to be full, or to have room again. The group checks it every
+/// Proposes until the disk is found to be full, or to have space again. The group checks it every
 /// 100 ms.
 async fn until_full(group: &Group<Registers>, full: bool) {
     let mut count = 0;

@@ -1,4 +1,4 @@
-//! Voters whose disks are full: no process ends, the others commit, and a voter that has room again
+//! Voters whose disks are full: no process ends, the others commit, and a voter that has space again
 //! goes on by itself.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use platform::disk::DiskIo as _;
 use platform::simulated::{DiskFaults, SimulatedDisk};
 
-/// Bytes of a disk that has ample room for segments, state and reserve.
+/// Bytes of a disk that has ample space for segments, state and reserve.
 const DISK_BYTES: u64 = 256 << 20;
 
 /// Longer than any machine needs for what a test waits for.
@@ -36,8 +36,8 @@ impl Voters {
     /// Takes all of the disk that is free, as another program would.
     fn fill(&self, raft_id: u64) {
         let disk = &self.disks[&raft_id];
-        let room = disk.space().unwrap();
-        disk.set_capacity(room.capacity - room.available);
+        let space = disk.space().unwrap();
+        disk.set_capacity(space.capacity - space.available);
     }
 
     fn empty(&self, raft_id: u64) {
@@ -49,7 +49,7 @@ impl Voters {
         self.net.during(group.propose(Bytes::from(text))).await
     }
 
-    /// Lets time pass until `wanted` is true. The log tries for room now and then by the machine's
+    /// Lets time pass until `wanted` is true. The log tries for space now and then by the machine's
     /// clock.
     async fn until(&self, mut wanted: impl FnMut() -> bool) {
         with_timeout(async {
@@ -225,7 +225,7 @@ mod slow {
         let leader = voters.net.leader().await;
         let follower = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
         voters.fill(follower);
-        // More rows than its reserve has room for.
+        // More rows than its reserve has space for.
         for count in 0..600 {
             voters.set(&leader, count).await.unwrap();
         }
@@ -271,7 +271,7 @@ mod slow {
             voters.empty(full);
         }
         voters.agree().await;
-        // Whichever has room first may be asked to lead.
+        // Whichever has space first may be asked to lead.
         with_timeout(async {
             while let Err(error) = voters.set(&voters.net.leader().await, 0).await {
                 assert!(
@@ -292,7 +292,7 @@ mod slow {
         voters.agree().await;
 
         voters.fill(full);
-        // More rows than the reserve has room for.
+        // More rows than the reserve has space for.
         let term = leader.status().term;
         for count in 0..600 {
             voters.set(&leader, count).await.unwrap();
@@ -319,8 +319,8 @@ async fn the_log_for_an_absent_follower_does_not_fill_the_disks() {
     let leader = voters.net.leader().await;
     voters.net.stop(id(&leader) % 3 + 1).await;
     for disk in voters.disks.values() {
-        let room = disk.space().unwrap();
-        disk.set_capacity(room.capacity - room.available + (8 << 20));
+        let space = disk.space().unwrap();
+        disk.set_capacity(space.capacity - space.available + (8 << 20));
     }
 
     // These take twice the free space.

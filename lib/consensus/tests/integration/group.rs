@@ -3,12 +3,14 @@
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use bytes::Bytes;
+use consensus::{Group, OpenError, Priority, ProposeError, ReadError};
+use redb::ReadableTable;
+use store::{Rows, StoreError};
+
 use crate::common::{
     COUNTER, REGISTER, Registers, checked_hash, config, copy_dir, open, propose, read,
 };
-use bytes::Bytes;
-use consensus::{Group, OpenError, Priority, ProposeError, ReadError, Rows, StoreError};
-use redb::ReadableTable;
 
 fn command(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())

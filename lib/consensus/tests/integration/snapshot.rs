@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::net::{SnapshotFault, TestCluster, member};
-use crate::common::{REGISTER, Registers, recover, survey};
 use bytes::Bytes;
 use consensus::{
-    Group, GroupConfig, GroupStatus, PeerEndpoint, PeerTransport, ProposeError, RestoreError, Rows,
-    SnapshotError, SnapshotStream,
+    Group, GroupConfig, GroupStatus, PeerEndpoint, PeerTransport, ProposeError, RestoreError,
+    SnapshotStream,
 };
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
+use store::{Rows, SnapshotError};
 use wire::group::{Member, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
+
+use crate::common::net::{SnapshotFault, TestCluster, member};
+use crate::common::{REGISTER, Registers, recover, survey};
 
 /// Makes the log forget its entries soon.
 fn short_log(config: &mut GroupConfig) {

@@ -17,7 +17,7 @@
 //!
 //! Not here: when a freed block leaves OM (see `deletion`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, VersionId, WriteId};
 use wire::names::KeyName;

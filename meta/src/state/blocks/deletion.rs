@@ -21,9 +21,10 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, WriteId};

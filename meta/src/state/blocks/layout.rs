@@ -9,7 +9,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::ids::WriteId;
 use wire::limits::{COMMIT_BLOCKS_MAX, LAYOUT_ROW_BYTES, ROW_BLOCKS_MAX};

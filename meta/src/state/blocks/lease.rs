@@ -12,8 +12,9 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use consensus::{Priority, ReadView, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
+use store::{ReadView, Rows, StoreError};
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId};
 use wire::scm::Lease;

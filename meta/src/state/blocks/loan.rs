@@ -12,9 +12,10 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, ContainerId, LeaseId, LoanId, LocalId, SessionId};
 use wire::limits::LOAN_IDS_MAX;

@@ -14,8 +14,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError};
 use wire::ids::{BlockId, ContainerId, LeaseId, LocalId};
 use wire::reconcile::ORPHAN_CANDIDATES_MAX;
 

@@ -13,7 +13,7 @@
 //!
 //! Not here: the format of block lists (see `layout`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{SessionId, WriteId};
 use wire::om::{Rejection, StageBlocks, WriteContext};
 

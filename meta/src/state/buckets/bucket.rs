@@ -19,8 +19,8 @@
 use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
-use consensus::{Rows, StoreError};
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError};
 use wire::block::Replication;
 use wire::ids::BucketId;
 use wire::limits::BUCKETS_PER_OWNER_MAX;

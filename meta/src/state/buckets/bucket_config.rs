@@ -11,8 +11,9 @@
 //!
 //! Not here: what the documents say (gateway).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::ids::BucketId;
 use wire::limits::BUCKET_DOCUMENTS_MAX;
 use wire::om::{

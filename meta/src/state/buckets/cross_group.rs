@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Rows, StoreError};
 use sha2::{Digest, Sha256};
+use store::{Rows, StoreError};
 use wire::ids::OmGroupId;
 use wire::names::VolumeName;
 use wire::om::OmGroupRecord;

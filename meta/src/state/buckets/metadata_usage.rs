@@ -15,7 +15,7 @@
 //!
 //! Not here: the counters of objects (see `usage`), journals (see `journal`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::BucketId;
 use wire::om::{QuotaUnit, Rejection, UserId};
 

@@ -2,10 +2,10 @@
 //!
 //! The encoding is a stable format. See `state::schema` for the rules.
 
-use consensus::Table;
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
+use store::Table;
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SnapshotId};

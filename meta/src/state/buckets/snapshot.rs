@@ -4,7 +4,7 @@
 //! Not here: what snapshots show (see `preimage`), the commands (see `snapshot_change` and
 //! `snapshot_schedule`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SnapshotId};
 use wire::om::{Rejection, SnapshotInfo, SnapshotKind, SnapshotName, SnapshotSchedule};

@@ -7,7 +7,7 @@
 //!
 //! Not here: the uploads themselves (see `multipart`), the comparison with quotas (see `usage`).
 
-use consensus::StoreError;
+use store::StoreError;
 use wire::ids::WriteId;
 
 use crate::state::buckets::schema::{USAGE, UsageRow};

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::ids::{BucketId, OmGroupId};
 use wire::names::S3_VOLUME;
 use wire::om::{AccountQuota, QuotaUnit, Rejection, UserId, account_id};

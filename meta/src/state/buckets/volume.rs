@@ -9,7 +9,8 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
+use store::{Rows, StoreError};
 use wire::names::{S3_VOLUME, VolumeName};
 use wire::om::{QuotaUnit, Rejection, UserId};
 use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, VolumeInfo};

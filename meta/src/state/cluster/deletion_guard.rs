@@ -3,7 +3,7 @@
 //!
 //! Not here: setting and clearing them (see `restored`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::reconcile::OrphanHold;
 
 use crate::state::RowsExt;

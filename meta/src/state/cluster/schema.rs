@@ -5,8 +5,8 @@
 //!
 //! The encoding is a stable format. See `state::schema` for the rules.
 
-use consensus::Table;
 use serde::{Deserialize, Serialize, Serializer};
+use store::Table;
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::host::HostPort;

@@ -13,8 +13,9 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError};
 use wire::host::HostPort;
 use wire::ids::SessionId;
 

@@ -2,7 +2,7 @@
 //!
 //! Not here: doing it (see `work`).
 
-use consensus::StoreError;
+use store::StoreError;
 
 use crate::state::Txn;
 use crate::state::cluster::schema::{

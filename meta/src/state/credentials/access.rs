@@ -9,9 +9,10 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::om::{KeyOrigin, Rejection, UserId, UserInfo, UserName, account_id};
 use wire::upgrade::FeatureLevel;
 

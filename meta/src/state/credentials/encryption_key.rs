@@ -9,9 +9,10 @@
 //!
 //! Not here: their material, which is sealed before the command is logged (see `seal`).
 
-use consensus::{PreservedRow, StoreError, WriteBatch};
+use consensus::PreservedRow;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{StoreError, WriteBatch};
 use wire::clock::UnixMs;
 use wire::om::{EncryptionKeyChange, Rejection, SealDataKey, UserId};
 

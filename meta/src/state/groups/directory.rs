@@ -10,9 +10,10 @@
 //!
 //! Not here: who proposes these commands (see `crate::directory`).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, WriteId};
 use wire::names::{BucketName, VolumeName};
 use wire::om::{

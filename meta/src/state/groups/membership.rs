@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consensus::{Priority, Rows, StoreError, WriteBatch};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError, WriteBatch};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::names::{S3_VOLUME, VolumeName};
@@ -16,8 +17,9 @@ use wire::om::{ChangeOmGroups, FOUNDING_RAFT_IDS, GROUP_NODES_MAX, OmGroupRecord
 use wire::recovery::OmEra;
 
 use crate::state::apply::Apply;
-use crate::state::buckets::cross_group::unassign_volume;
-use crate::state::buckets::cross_group::{GroupRecords, UsedElsewhereRow, directory_hash, list};
+use crate::state::buckets::cross_group::{
+    GroupRecords, UsedElsewhereRow, directory_hash, list, unassign_volume,
+};
 use crate::state::buckets::schema::{USED_ELSEWHERE, VOLUME};
 use crate::state::cluster::deletion_guard;
 use crate::state::cluster::schema::{META, META_GROUP_ERA, META_GROUPS};

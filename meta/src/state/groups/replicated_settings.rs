@@ -8,9 +8,10 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError, Table};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError, Table};
 use wire::block::Replication;
 use wire::ids::OmGroupId;
 use wire::names::VolumeName;

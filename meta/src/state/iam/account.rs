@@ -4,8 +4,9 @@
 //! An account with a quota of bytes has a row of counters, which is the sum over its buckets in
 //! volume `s3v`. Other accounts have none, so their writes cost no further row.
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::message_pack;
 use wire::names::BucketName;
 use wire::om::{

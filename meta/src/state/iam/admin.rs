@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use auth::Policy;
-use consensus::Rows;
+use store::Rows;
 use wire::om::{
     ADMIN_POLICY_PREFIX, ChangeEntities, Edit, Entity, EntityChange, EntityKind, IamErrorKind,
     PolicyDocument, PolicyRef, account_id,

@@ -7,9 +7,9 @@
 //!
 //! Not here: who may change what admin actions depend on (see `admin`).
 
-use consensus::{Rows, StoreError};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use store::{Rows, StoreError};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::om::{
     ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind, IamErrorKind,
@@ -18,8 +18,7 @@ use wire::om::{
 };
 
 use super::admin::{self, AdminActions, only_for_root};
-use super::rows::EntityRow;
-use super::rows::{self, entity_key, id_key, link_key, no_such, refuse};
+use super::rows::{self, EntityRow, entity_key, id_key, link_key, no_such, refuse};
 use super::rules::{self, at_most, invalid};
 use super::{account, keys, names, principal};
 use crate::state::apply::Apply;

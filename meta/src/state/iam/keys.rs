@@ -2,7 +2,7 @@
 //!
 //! Invariant: a call never replaces a key, and never touches one of the configuration.
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::om::{
     AccessKeyInfo, GetAccessKeys, IamErrorKind, KEYS_PER_USER_MAX, KeyEdit, KeyOrigin, KeySecret,
     NoteKeyUse, SERVICE_ACCOUNT_POLICY_BYTES_MAX, SERVICE_ACCOUNTS_MAX, ServiceAccount, UserId,

@@ -12,7 +12,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::om::{EntityKind, FindPrincipals, FoundPrincipal, PrincipalLookup};
 
 use super::rows;

@@ -11,8 +11,8 @@
 
 use std::collections::BTreeSet;
 
-use consensus::Rows;
 use serde::{Deserialize, Serialize};
+use store::Rows;
 use wire::clock::UnixMs;
 use wire::om::{
     Credential, EffectivePolicy, Entity, EntityKind, PolicyDialect, PolicyDocument, PolicyRef,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError};
 use wire::om::{
     Entity, EntityKind, EntityPage, EntitySelection, IamErrorKind, ListEntities, Rejection, UserId,
 };

@@ -16,8 +16,9 @@
 //!
 //! Not here: who follows a journal (see `subscription`).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SubscriptionId};
 use wire::names::KeyName;

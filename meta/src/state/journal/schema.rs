@@ -2,9 +2,9 @@
 //!
 //! The encoding is a stable format. See `state::schema` for the rules.
 
-use consensus::Table;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::Table;
 use wire::clock::UnixMs;
 use wire::om::{Subscription, SubscriptionRules, TargetSettings};
 

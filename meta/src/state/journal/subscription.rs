@@ -11,10 +11,11 @@
 //!
 //! Not here: the changes themselves (see `journal`), which gateway delivers (see `claims`).
 
-use consensus::{Priority, Rows, StoreError, WriteBatch};
+use consensus::Priority;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SubscriptionId};
 use wire::names::KeyName;

@@ -6,7 +6,8 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
+use store::{Rows, StoreError};
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{BucketRef, DeleteBucket, Rejection, WriteContext};
 
@@ -101,7 +102,7 @@ pub(crate) fn remove(
 
 fn is_empty_range(
     rows: &impl Rows,
-    table: consensus::Table,
+    table: store::Table,
     prefix: &[u8],
 ) -> Result<bool, StoreError> {
     let mut is_empty = true;

@@ -8,7 +8,8 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
+use store::{Rows, StoreError};
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, WriteId};
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{Rejection, UserId, UserInfo};
@@ -239,7 +240,7 @@ pub(crate) fn keys_of(rows: &impl Rows, blocks: &[BlockId]) -> Result<Vec<KeyOfB
 /// Returns the names of the bucket and key in a row key, if rows of this table have them there.
 pub(crate) fn names_in(
     rows: &impl Rows,
-    table: consensus::Table,
+    table: store::Table,
     row_key: &[u8],
 ) -> (Option<String>, Option<String>) {
     // Leave out a bucket's name that cannot be read. This happens only if a second row is damaged.

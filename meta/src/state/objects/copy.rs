@@ -6,7 +6,7 @@
 //!
 //! Not here: copies that cannot share (the gateway reads and writes the bytes).
 
-use consensus::StoreError;
+use store::StoreError;
 use wire::names::KeyName;
 use wire::om::{
     CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejection, WriteContext, is_copy_mark,

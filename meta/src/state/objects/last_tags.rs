@@ -18,8 +18,8 @@
 //!
 //! Not here: judging the tags (the crate `auth`).
 
-use consensus::{Rows, StoreError};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 use wire::om::Rejection;

@@ -18,9 +18,10 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError, Table};
+use consensus::Priority;
 use platform::scan::StepDeadline;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError, Table};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionOrder, WriteId};
 use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, Rule, RuleDue, VersionAge};

@@ -12,7 +12,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, Table};
+use store::{Rows, StoreError, Table};
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 use wire::om::{KeyPage, ListItem, ListKeys, ListUploads, UploadItem, UploadPage};

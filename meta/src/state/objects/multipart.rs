@@ -20,9 +20,10 @@ use std::ops::ControlFlow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, WriteId};

@@ -15,7 +15,7 @@
 //!
 //! Not here: taking snapshots (see `snapshot`), dropping saved rows (see `sweep`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, SnapshotId};
 use wire::names::KeyName;
 use wire::om::is_copy_mark;

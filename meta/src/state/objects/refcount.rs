@@ -17,7 +17,7 @@
 //!
 //! Not here: what happens to a write without holders (see `deletion`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 

@@ -3,7 +3,7 @@
 //! The status is not stored, because that would cost a write per version and target. It is derived
 //! from the cursors and the failed deliveries of the bucket's subscriptions.
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::names::KeyName;
 use wire::om::{DataKeyHolder, FailedDelivery, FailureId, ReplicationStatus, SubscriptionRules};
 

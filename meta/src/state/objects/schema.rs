@@ -7,9 +7,9 @@
 
 use std::borrow::Cow;
 
-use consensus::{StoreError, Table};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use store::{StoreError, Table};
 use wire::block::{BlockEntry, Replication};
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;

@@ -27,7 +27,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, VersionId, VersionOrder};
 use wire::names::KeyName;

@@ -9,7 +9,7 @@
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, Table};
+use store::{Rows, StoreError, Table};
 use wire::names::KeyName;
 use wire::om::{ListVersions, VersionItem, VersionName, VersionPage};
 

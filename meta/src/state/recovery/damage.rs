@@ -31,8 +31,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use consensus::{Priority, Rows, StoreError, Table};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError, Table};
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, SnapshotId, VersionOrder, WriteId};
 use wire::names::{BucketName, KeyName};

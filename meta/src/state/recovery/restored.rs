@@ -12,8 +12,9 @@
 //!
 //! Invariant: this runs before the restored replica has peers, so all replicas get the same rows.
 
-use consensus::{Priority, Restoration, Rows, StoreError, WriteBatch};
+use consensus::{Priority, Restoration};
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
 use wire::ids::LeaseId;
 use wire::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};

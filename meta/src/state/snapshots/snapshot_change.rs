@@ -7,8 +7,8 @@
 //!
 //! Not here: filling a clone (see `rollback`), when a schedule acts (see `snapshot_schedule`).
 
-use consensus::{Rows, StoreError};
 use serde_bytes::ByteBuf;
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, SnapshotId};
 use wire::names::BucketName;
 use wire::om::{

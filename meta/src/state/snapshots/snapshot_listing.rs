@@ -5,7 +5,7 @@
 //!
 //! Not here: what a snapshot shows of one key (see `preimage`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, SnapshotId};
 use wire::names::KeyName;
 use wire::om::{DiffPage, DiffSnapshot, KeyDifference, KeyPage, ListItem, ListKeys};

@@ -7,8 +7,9 @@
 //!
 //! Not here: who looks at the schedules (see `workers::snapshot_schedule`).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
 use serde::{Deserialize, Serialize};
+use store::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::BucketId;
 use wire::om::SnapshotKind;

@@ -7,7 +7,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{BucketId, SnapshotId};
 
 use crate::state::blocks::deletion;

@@ -6,9 +6,9 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, Table};
 use proptest::prelude::*;
 use proptest::sample::Index;
+use store::{Rows, Table};
 use wire::om::{Rejection, VersionName};
 
 use super::model::{self, key_name};

@@ -7,8 +7,8 @@
 
 use std::fmt::Write;
 
-use consensus::Rows;
 use serde_bytes::ByteBuf;
+use store::Rows;
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::{
@@ -607,7 +607,7 @@ fn rows_text(mut core: TestState) -> String {
     tables_text(&core, TABLES)
 }
 
-fn tables_text(core: &TestState, tables: &[consensus::Table]) -> String {
+fn tables_text(core: &TestState, tables: &[store::Table]) -> String {
     let mut rows_text = String::new();
     for table in tables {
         core.view()

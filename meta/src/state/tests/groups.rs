@@ -2,7 +2,7 @@
 //!
 //! Not here: the leaders that propose them (see `tests/integration/om_groups.rs`).
 
-use consensus::Rows;
+use store::Rows;
 use wire::block::Replication;
 use wire::ids::{BucketId, OmGroupId};
 use wire::om::{

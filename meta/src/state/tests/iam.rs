@@ -1,7 +1,7 @@
 //! Accounts and entities: whose caches a change makes stale, and the counters of an account.
 
-use consensus::Rows;
 use serde_bytes::ByteBuf;
+use store::Rows;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketIntervention, ChangeAccount, ChangeEntities, Edit,
     EntityChange, EntityKind, FindPrincipals, IamErrorKind, InterveneInBucket, KeyEdit, KeyOrigin,

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consensus::{ReadView, Rows};
 use serde::de::DeserializeOwned;
+use store::{ReadView, Rows};
 use wire::ids::{BlockId, BucketId, LocalId, SnapshotId, VersionOrder, WriteId};
 use wire::names::KeyName;
 use wire::om::{HAS_SNAPSHOTS, SnapshotKind, SnapshotSchedule, VersionName};
@@ -36,7 +36,7 @@ use crate::state::objects::schema::{
 use crate::state::objects::{listing, preimage, refcount};
 use crate::state::{RowsExt, end_of};
 
-fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Vec<u8>, T)> {
+fn all<T: DeserializeOwned>(view: &ReadView, table: store::Table) -> Vec<(Vec<u8>, T)> {
     view.rows(table, &[], None, usize::MAX).unwrap()
 }
 

@@ -1,8 +1,8 @@
 //! Tests of journals and subscriptions: what is recorded, what is kept, and what waits for a
 //! target.
 
-use consensus::Rows;
 use serde_bytes::ByteBuf;
+use store::Rows;
 use wire::ids::{BucketId, SessionId, SubscriptionId};
 use wire::names::KeyName;
 use wire::om::{

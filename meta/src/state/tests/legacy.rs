@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Rows, WriteBatch};
+use store::{Rows, WriteBatch};
 use wire::ids::{BucketId, SessionId, WriteId};
 use wire::names::KeyName;
 

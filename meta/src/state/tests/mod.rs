@@ -20,7 +20,8 @@ mod staging;
 mod time;
 mod versions;
 
-use consensus::{Entry, LogRecorder, MemoryStore, ReadView, StateMachine, StoreError};
+use consensus::{Entry, LogRecorder, StateMachine};
+use store::{MemoryStore, ReadView, StoreError};
 use wire::block::{BlockEntry, DatanodeAddress, Pipeline, Replication};
 use wire::checksum::{Checksum, ChecksumAlgorithm, Etag, Hasher};
 use wire::chunk::BlockDigest;

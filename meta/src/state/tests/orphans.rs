@@ -1,6 +1,7 @@
 //! Tests of what apply frees of the blocks that datanodes report as unlisted.
 
-use consensus::{Rows, StateMachine, StoreError};
+use consensus::StateMachine;
+use store::{Rows, StoreError};
 use wire::ids::{ContainerId, LeaseId, LocalId, SessionId};
 use wire::om::{BucketRef, CreateBucket, WriteContext};
 use wire::reconcile::ConfirmRestore;

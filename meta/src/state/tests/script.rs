@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::{Debug, Write};
 
-use consensus::Rows;
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use serde::de::DeserializeOwned;
+use store::Rows;
 use wire::block::{BlockEntry, Replication};
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::ids::{

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use consensus::{ReadView, RowVisitor, Rows, StoreError, Table};
+use store::{ReadView, RowVisitor, Rows, StoreError, Table};
 use wire::ids::SnapshotId;
 use wire::limits::{BUCKET_DOCUMENTS_MAX, COMMAND_ROWS_MAX};
 use wire::names::BucketName;
@@ -330,11 +330,7 @@ impl CountedReads {
 }
 
 impl Rows for CountedReads {
-    fn value(
-        &self,
-        table: Table,
-        row_key: &[u8],
-    ) -> Result<Option<consensus::RowBytes>, StoreError> {
+    fn value(&self, table: Table, row_key: &[u8]) -> Result<Option<store::RowBytes>, StoreError> {
         self.count.set(self.count.get() + 1);
         self.view.value(table, row_key)
     }

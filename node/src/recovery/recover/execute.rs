@@ -344,7 +344,7 @@ impl Recovery {
         // If the state cannot be moved, it is copied.
         if let Some(from) =
             plan.state_dir().map(PathBuf::from).filter(|_| self.is_in_place(assessment))
-            && files.rename(&from.join(consensus::STATE), &staging.join(consensus::STATE)).is_ok()
+            && files.rename(&from.join(store::STATE), &staging.join(store::STATE)).is_ok()
         {
             [&staging, &from].into_iter().try_for_each(|dir| files.sync_dir(dir))?;
         }

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
 use client::http::{OmStub, ScmStub, Verifier, node_router, serve};
 use client::service::{NodeService, call_om, call_scm};
-use consensus::{GroupSurvey, PreservedRow};
+use consensus::{PreservedRow, RecoveryPlanner};
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
 use platform::{fs, task};
@@ -228,7 +228,7 @@ pub(super) async fn read(
     local: &LocalDisks,
     remote: Option<&Remote>,
     options: &RecoveryOptions,
-) -> anyhow::Result<(GroupSurvey, Option<GroupSurvey>)> {
+) -> anyhow::Result<(RecoveryPlanner, Option<RecoveryPlanner>)> {
     let name_of = |dir: &Path| dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let is_own = |dir: &&PathBuf| {
         let dir = if name_of(dir).starts_with(STAGING_PREFIX) {
@@ -314,7 +314,7 @@ fn entries_of(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     names.iter().filter(|name| is_wanted(name)).map(|name| dir.join(name)).collect()
 }
 
-fn new_survey(group: Group, cluster: ClusterId) -> GroupSurvey {
+fn new_survey(group: Group, cluster: ClusterId) -> RecoveryPlanner {
     match group {
         Group::Om(id) => meta::survey(cluster, id),
         Group::Scm => scm::survey(cluster),
@@ -323,7 +323,7 @@ fn new_survey(group: Group, cluster: ClusterId) -> GroupSurvey {
 
 /// Adds what a source has of a group. Blocking.
 fn add_source(
-    survey: &mut GroupSurvey,
+    survey: &mut RecoveryPlanner,
     group: Group,
     source: &RecoverySource,
 ) -> anyhow::Result<()> {

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use consensus::Rows;
+use store::Rows;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, UNREADABLE_BLOCKS_MAX,
@@ -155,7 +155,7 @@ impl BlockChecks {
 
 #[cfg(test)]
 mod tests {
-    use consensus::MemoryStore;
+    use store::MemoryStore;
     use wire::block::Replication;
     use wire::ids::{ClusterId, Generation};
 

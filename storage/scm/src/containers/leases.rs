@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::Replication;
 use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, OmGroupId};

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, OmGroupId};
 use wire::reconcile::{ORPHAN_CANDIDATES_MAX, OrphanCandidates, UnlistedBlocks};
 use wire::scm::ContainerState;

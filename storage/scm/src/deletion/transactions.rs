@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::{ContainerId, LocalId};
 use wire::scm::{DatanodeAction, DatanodeCommand, LogDeletions};
 

@@ -7,7 +7,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::domain::FailureDomain;

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use consensus::Rows;
+use store::Rows;
 use wire::block::Replication;
 use wire::erasure::ErasureCode;
 use wire::ids::DatanodeId;

@@ -5,7 +5,7 @@
 //!
 //! Not here: which events make a container dirty (`attention`), beginning tasks (`manager`).
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::scm::{BlocksReadBack, LiveBlockList};

@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use consensus::{Rows, StoreError};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use store::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId};
 
 use super::activity::Activity;

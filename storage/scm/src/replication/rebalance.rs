@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::DatanodeId;
 use wire::scm::ContainerState;
 

@@ -1,6 +1,6 @@
 //! Tests which tasks the queue begins, and when. The model in `crate::tests` checks their safety.
 
-use consensus::{MemoryStore, ReadView, StoreError};
+use store::{MemoryStore, ReadView, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::recovery::OmEra;

@@ -1,6 +1,6 @@
 //! Corrects rows that do not list a container's replicas where the datanodes have them.
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::ids::DatanodeId;
 use wire::scm::ContainerState;
 

@@ -327,7 +327,7 @@ impl Scm {
     /// Closes the open containers of a datanode that has moved. OM's leases for them hold its old
     /// address, so every write to them would fail.
     async fn close_containers_of(&self, datanode: DatanodeId) -> Result<(), Failure> {
-        let find = |view: &consensus::ReadView| {
+        let find = |view: &store::ReadView| {
             let mut found = Vec::new();
             for id in active_containers(view)? {
                 let replicas = container(view, id)?.map(|row| row.replicas).unwrap_or_default();

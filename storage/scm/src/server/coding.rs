@@ -2,7 +2,8 @@
 //!
 //! Not here: which code applies (`placement`), converting (`replication::conversion`).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
+use store::{Rows, StoreError};
 use wire::erasure::{CodeChoice, SetCoding, WriteCoding};
 use wire::ids::ContainerId;
 use wire::operator::CodingInfo;

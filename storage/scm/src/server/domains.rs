@@ -5,7 +5,8 @@
 //!
 //! Not here: counting domains (`topology`), mis-replicated containers (`containers::spread`).
 
-use consensus::{Priority, Rows, StoreError};
+use consensus::Priority;
+use store::{Rows, StoreError};
 use wire::block::Replication;
 use wire::domain::{FailureDomain, SetFailureDomain};
 use wire::status::{Failure, Status};

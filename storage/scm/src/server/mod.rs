@@ -36,21 +36,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    Group, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError, ReadView,
-    SnapshotStream, StoreError,
+    Group, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError, SnapshotStream,
 };
 use parking_lot::RwLock;
 use platform::scan::ScanSpeed;
 use platform::watch;
+use store::{ReadView, StoreError};
 use tokio::time::Instant;
 use wire::clock::Clock;
 use wire::host::HostPort;
-
 use wire::status::{Failure, Status};
 use wire::upgrade::FeatureLevel;
 
 use self::leader::ScmLeader;
-
 use crate::command::Command;
 use crate::config::ScmConfig;
 use crate::error::{propose_failure, read_failure, store_failure};

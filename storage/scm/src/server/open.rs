@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use consensus::{Group, GroupConfig, GroupSurvey, LeaderTask, OpenError};
+use consensus::{Group, GroupConfig, LeaderTask, OpenError, RecoveryPlanner};
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use platform::task;
@@ -61,8 +61,8 @@ impl Scm {
 }
 
 /// Begins the survey from which SCM is recovered.
-pub fn survey(cluster: ClusterId) -> GroupSurvey {
-    GroupSurvey::new::<ScmState>("scm", cluster.0)
+pub fn survey(cluster: ClusterId) -> RecoveryPlanner {
+    RecoveryPlanner::new::<ScmState>("scm", cluster.0)
 }
 
 fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {

@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use consensus::{Priority, ReadView};
+use consensus::Priority;
+use store::ReadView;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{CloseContainer, DatanodeChange, SetDatanode};
 use wire::status::{Failure, Status};

@@ -7,7 +7,8 @@
 //!
 //! Not here: the rows and the rules of adoption (`state::restore`).
 
-use consensus::{GroupService, Priority, Rows, StoreError};
+use consensus::{GroupService, Priority};
+use store::{Rows, StoreError};
 use wire::ids::DatanodeId;
 use wire::recovery::{GroupReply, GroupRequest, OmEra};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use store::{Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::ContainerId;
 use wire::operator::{
@@ -338,7 +338,7 @@ fn pipelines(rows: &impl Rows) -> Result<Vec<PipelineInfo>, StoreError> {
     Ok(found.into_values().collect())
 }
 
-fn count(rows: &impl Rows, table: consensus::Table) -> Result<u64, StoreError> {
+fn count(rows: &impl Rows, table: store::Table) -> Result<u64, StoreError> {
     let mut count = 0;
     rows.scan(table, &[], None, &mut |_, _| {
         count += 1;

@@ -1,6 +1,7 @@
 //! Makes the keys of block tokens, and says who may use which.
 
-use consensus::{Priority, ReadView};
+use consensus::Priority;
+use store::ReadView;
 use wire::block::TokenKey;
 use wire::status::Failure;
 

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::ReadView;
+use store::ReadView;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::status::Failure;
 

@@ -5,8 +5,9 @@
 
 use std::collections::VecDeque;
 
-use consensus::{Entry, WriteBatch};
+use consensus::Entry;
 use parking_lot::Mutex;
+use store::WriteBatch;
 use wire::ids::ContainerId;
 
 use crate::schema::{CONTAINER, DATANODE, parse_number};

@@ -22,7 +22,7 @@
 //!
 //! Not here: when a container is converted, and when shards are reconstructed (`replication`).
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::block::Replication;
 use wire::erasure::{CodeChoice, Shard};
 use wire::ids::{ContainerId, DatanodeId, Generation};

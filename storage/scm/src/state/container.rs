@@ -26,7 +26,7 @@
 //! Not here: why a container is closed (`containers::closing`), what becomes of its replicas
 //! (`replica`).
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
 use wire::clock::UnixMs;
 use wire::erasure::CodedContainer;

@@ -16,7 +16,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 
 use super::Reply;
 use super::coding::lineage;

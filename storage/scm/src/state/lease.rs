@@ -11,7 +11,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::ids::{ContainerId, LeaseId, LocalId, OmGroupId};
 use wire::scm::{ContainerState, Lease};
 

@@ -24,7 +24,8 @@ mod token_key;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use consensus::{Entry, Restoration, Rows, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{Entry, Restoration, StateMachine};
+use store::{Rows, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::scm::Lease;
 use wire::worker::PauseWorker;

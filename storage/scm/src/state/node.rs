@@ -5,7 +5,7 @@
 //!
 //! Not here: their disks (`datanode`), whether they run (the leader's memory).
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::NodeId;

@@ -8,7 +8,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::ids::{ContainerId, OmGroupId};
 use wire::recovery::OmEra;
 

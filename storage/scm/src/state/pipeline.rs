@@ -7,7 +7,7 @@
 //!
 //! Not here: choosing the members (`placement`).
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::block::Pipeline;
 use wire::ids::{DatanodeId, PipelineId};
 

@@ -22,7 +22,7 @@
 //!
 //! Not here: which replica to copy or drop (`replication`).
 
-use consensus::{StoreError, WriteBatch};
+use store::{StoreError, WriteBatch};
 use wire::ids::{DatanodeId, Generation};
 use wire::scm::ContainerState;
 

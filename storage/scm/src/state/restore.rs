@@ -17,7 +17,8 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Restoration, Rows, StoreError, WriteBatch};
+use consensus::Restoration;
+use store::{Rows, StoreError, WriteBatch};
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation, OmGroupId};

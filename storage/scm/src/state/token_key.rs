@@ -6,7 +6,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, WriteBatch};
+use store::{Rows, StoreError, WriteBatch};
 use wire::block::TokenKey;
 use wire::clock::UnixMs;
 

@@ -12,8 +12,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consensus::{MemoryStore, ReadView, StoreError};
 use proptest::prelude::*;
+use store::{MemoryStore, ReadView, StoreError};
 use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};

@@ -7,14 +7,16 @@ use bytes::Bytes;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
-use raft::eraftpb::{ConfState, Entry as RaftEntry};
+use raft::eraftpb::Entry as RaftEntry;
+use store::{
+    MemberRoles, ReceiverSlot, Rows, SnapshotHead, SnapshotReceiver, SnapshotSource, StoreError,
+    Table, WriteBatch,
+};
 use uuid::Uuid;
 
 use super::*;
-use crate::error::{LogError, StoreError};
+use crate::error::LogError;
 use crate::machine::Entry;
-use crate::state::snapshot::{ReceiverSlot, SnapshotHead, SnapshotReceiver, SnapshotSource};
-use crate::store::{Rows, Table, WriteBatch};
 
 const FRUIT: Table = Table::new(0, "fruit");
 
@@ -58,7 +60,7 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
         applied_index: INDEX,
         applied_term: SNAPSHOT_TERM,
         state_hash: batch.state_hash(),
-        conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
+        roles: MemberRoles { voters: vec![1, 2, 3], ..MemberRoles::default() },
         ..AppliedProgress::default()
     };
     batch.commit(Some(&progress));
@@ -99,7 +101,8 @@ fn install_snapshot(disk: Arc<dyn DiskIo>, head: &[u8], pieces: &[Bytes], vote: 
     let config = config(disk);
     let RecoveredReplica { replica: _replica, reserve, state, progress, log } =
         recover::<NoopMachine>(&config).unwrap();
-    let mut store = LogStore::new("test", Box::new(log), vote.clone(), progress.conf_state);
+    let mut store =
+        LogStore::new("test", Box::new(log), vote.clone(), conf_state_of(&progress.roles));
 
     let head = SnapshotHead::decode(head).unwrap();
     let state_config = state_config::<NoopMachine>(&config, &reserve);
@@ -174,7 +177,7 @@ fn a_replica_that_never_heard_of_the_snapshots_term_does_not_fall_behind_it() {
 }
 
 #[test]
-fn without_the_mark_a_log_that_does_not_fit_is_refused() {
+fn without_the_installed_flag_a_log_that_does_not_fit_is_refused() {
     let (head, pieces) = snapshot();
     let vote = HardState { term: 8, vote: 3, ..HardState::default() };
     let disk = follower(&vote);

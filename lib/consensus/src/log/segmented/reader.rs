@@ -33,9 +33,9 @@ impl SegmentReader {
         offset: u64,
     ) -> io::Result<Option<DecodedRecord<'_>>> {
         let header = self.read(segment, offset, RECORD_HEADER_SIZE)?;
-        let size = header.filter(|it| has_epoch(it, segment.stamp.epoch)).map(claimed_size);
+        let size = header.filter(|it| has_epoch(it, segment.segment_id.epoch)).map(claimed_size);
         let Some(size) = size else { return Ok(None) };
-        Ok(self.read(segment, offset, size)?.and_then(|bytes| decode(bytes, segment.stamp)))
+        Ok(self.read(segment, offset, size)?.and_then(|bytes| decode(bytes, segment.segment_id)))
     }
 
     /// Returns the next offset after `offset` at which a record can start. It skips pages of zeros,
@@ -62,7 +62,7 @@ impl SegmentReader {
             return Ok(None);
         }
 
-        let is_buffered = self.epoch == segment.stamp.epoch
+        let is_buffered = self.epoch == segment.segment_id.epoch
             && offset >= self.start
             && end <= self.start + self.bytes.len() as u64;
         if !is_buffered {
@@ -71,7 +71,7 @@ impl SegmentReader {
             if bytes.len() < size {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            (self.epoch, self.start, self.bytes) = (segment.stamp.epoch, offset, bytes);
+            (self.epoch, self.start, self.bytes) = (segment.segment_id.epoch, offset, bytes);
         }
         Ok(Some(&self.bytes[(offset - self.start) as usize..][..length]))
     }

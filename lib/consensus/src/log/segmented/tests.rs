@@ -132,7 +132,7 @@ fn write_until_roll(log: &mut SegmentedLog) -> u64 {
     let rolls = log.rolls();
     while log.rolls() == rolls {
         log.maintain();
-        log.poll_preparing(true);
+        log.spares.poll_preparing(&log.config, &log.segments, true);
         assert!(log.admit(1000, log.segment_bytes() / 4));
         fill(log, 1, 900);
         log.compact(log.last_index() - 1).unwrap();
@@ -158,7 +158,7 @@ fn segments_grow_to_the_configured_size_and_keep_it() {
 }
 
 #[test]
-fn segments_do_not_grow_on_a_disk_with_little_room() {
+fn segments_do_not_grow_on_a_disk_with_little_space() {
     let disk = SimulatedDisk::new(GROWTH_FREE_FACTOR * 2 * SEGMENT_BYTES);
     let mut log = SegmentedLog::create(growing(&disk)).unwrap();
     assert_eq!([(); 4].map(|()| write_until_roll(&mut log)), [SEGMENT_BYTES; 4]);
@@ -185,7 +185,7 @@ fn a_log_goes_on_if_the_disk_fills_up_while_it_grows() {
 
         disk.set_capacity(16 << 20);
         // Skips the pause between two attempts.
-        log.prepare_failed_ns = None;
+        log.spares.prepare_failed_ns = None;
         assert_eq!([(); 6].map(|()| write_until_roll(&mut log))[5], 8 * SEGMENT_BYTES);
     }
 }
@@ -205,7 +205,7 @@ fn a_small_log_keeps_its_spare_on_a_full_disk_when_it_is_to_begin_large() {
     let space = disk.space().unwrap();
     disk.set_capacity(space.capacity - space.available);
     let mut log = SegmentedLog::open(sized(2 * SMALL_SEGMENT_BYTES)).unwrap();
-    assert_eq!(log.next_spare_bytes, 2 * SMALL_SEGMENT_BYTES);
+    assert_eq!(log.spares.next_bytes, 2 * SMALL_SEGMENT_BYTES);
     assert_eq!(write_until_roll(&mut log), SMALL_SEGMENT_BYTES);
 }
 
@@ -418,10 +418,10 @@ fn admission_promises_only_what_fits() {
 
     // No further segment can be made here.
     log.maintain();
-    log.poll_preparing(true);
-    let spares = std::mem::take(&mut log.spares);
+    log.spares.poll_preparing(&log.config, &log.segments, true);
+    let spares = std::mem::take(&mut log.spares.ready);
     let disk = std::mem::replace(&mut log.config.disk, Arc::new(SimulatedDisk::new(0)));
-    log.preparer = None;
+    log.spares.preparer = None;
 
     let mut appended = 0;
     while log.admit(1000, 2000) {
@@ -432,8 +432,8 @@ fn admission_promises_only_what_fits() {
     assert!(log.admit(1000, 0), "what frees space may use the rest");
 
     log.config.disk = disk;
-    log.preparer = None;
-    log.spares = spares;
+    log.spares.preparer = None;
+    log.spares.ready = spares;
     assert!(log.admit(1000, 2000), "and it recovers");
     fill(&mut log, 20, 900);
 }
@@ -607,12 +607,12 @@ proptest! {
         modelled.append(modelled.model.len() as u64 + 1, 1, 10, true);
         let (rolls, start) = {
             let log = modelled.log.as_ref().unwrap();
-            (log.rolls(), log.position)
+            (log.rolls(), log.write_offset)
         };
         modelled.append(modelled.model.len() as u64 + 1, batch, size, false);
         let log = modelled.log.take().unwrap();
         prop_assume!(log.rolls() == rolls);
-        let (end, path) = (log.position, modelled.dir.path().join(&log.last_segment().name));
+        let (end, path) = (log.write_offset, modelled.dir.path().join(&log.last_segment().name));
         drop(log);
 
         let from = start + lost.index((end - start) as usize) as u64;

@@ -9,10 +9,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::{
-    Entry, Group, GroupConfig, GroupSurvey, MemoryStore, ReadView, Restoration, Rows, StateMachine,
-    StoreError, Table, WriteBatch,
-};
+use consensus::{Entry, Group, GroupConfig, RecoveryPlanner, Restoration, StateMachine};
+use store::{MemoryStore, ReadView, Rows, StoreError, Table, WriteBatch};
 use wire::recovery::Era;
 
 pub(crate) const REGISTER: Table = Table::new(0, "register");
@@ -139,12 +137,12 @@ pub(crate) async fn read(group: &Group<Registers>, name: &str) -> Option<String>
     view.get(REGISTER, name.as_bytes()).unwrap().map(|bytes| String::from_utf8(bytes).unwrap())
 }
 
-pub(crate) fn survey(config: &GroupConfig) -> GroupSurvey {
-    GroupSurvey::new::<Registers>(&config.name, config.cluster_id)
+pub(crate) fn survey(config: &GroupConfig) -> RecoveryPlanner {
+    RecoveryPlanner::new::<Registers>(&config.name, config.cluster_id)
 }
 
 /// Makes a voter from the best that a survey has found. Returns whether it has all entries.
-pub(crate) fn recover(survey: &GroupSurvey, config: &GroupConfig) -> bool {
+pub(crate) fn recover(survey: &RecoveryPlanner, config: &GroupConfig) -> bool {
     let era = Era { id: wire::random::u64(), floor: 1000 };
     survey.plans()[0].build(config, era, &[], Restoration::default()).unwrap()
 }

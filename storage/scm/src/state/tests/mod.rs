@@ -11,7 +11,8 @@ mod script;
 
 use std::collections::BTreeMap;
 
-use consensus::{LogRecorder, MemoryStore, Rows};
+use consensus::LogRecorder;
+use store::{MemoryStore, Rows};
 use uuid::Uuid;
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};

@@ -4,8 +4,8 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use consensus::Rows;
 use goldenscript::{Command as Line, Context, Runner};
+use store::Rows;
 use wire::ids::ContainerId;
 
 use super::{

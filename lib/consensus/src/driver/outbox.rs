@@ -1,0 +1,73 @@
+//! Back-pressure between the raft thread and the apply thread.
+//!
+//! The apply thread can fall behind, but the raft thread must not block on it, because followers
+//! would miss its heartbeats. So committed batches queue here while the apply thread's inbox is
+//! full, and the apply thread wakes the raft thread when it takes the next one.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::mpsc::Sender;
+use tokio::sync::mpsc::error::TrySendError;
+
+use crate::apply::{ApplyInput, CommittedBatch};
+use crate::shared::GroupShared;
+
+/// If more batches than this wait for apply, raft is asked for as few committed entries as
+/// possible.
+const OUTBOX_LONG: usize = 16;
+
+/// Committed batches that do not fit into the apply thread's inbox yet.
+pub(super) struct ApplyOutbox<R> {
+    batches: VecDeque<CommittedBatch<R>>,
+}
+
+impl<R> ApplyOutbox<R> {
+    pub(super) fn new() -> Self {
+        Self { batches: VecDeque::new() }
+    }
+
+    pub(super) fn push(&mut self, batch: CommittedBatch<R>) {
+        self.batches.push_back(batch);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.batches.clear();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    pub(super) fn is_long(&self) -> bool {
+        self.batches.len() > OUTBOX_LONG
+    }
+
+    /// Sends batches until the inbox is full. `apply` is `None` once that thread was told to stop.
+    pub(super) fn flush(&mut self, apply: Option<&Sender<ApplyInput<R>>>, shared: &GroupShared) {
+        while let Some(batch) = self.batches.pop_front() {
+            if let Some(batch) = try_send(apply, batch) {
+                // Ask to be woken, then try again. Otherwise space that appears in between would
+                // wake nothing.
+                shared.backlogged.store(true, Ordering::Release);
+                if let Some(batch) = try_send(apply, batch) {
+                    self.batches.push_front(batch);
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Returns the batch if the inbox is full.
+fn try_send<R>(
+    apply: Option<&Sender<ApplyInput<R>>>,
+    batch: CommittedBatch<R>,
+) -> Option<CommittedBatch<R>> {
+    let apply = apply.expect("nothing is committed after the end");
+    match apply.try_send(ApplyInput::Batch(batch)) {
+        Ok(()) => None,
+        Err(TrySendError::Full(ApplyInput::Batch(batch))) => Some(batch),
+        Err(_) => platform::abort::abort_and_unwind("the apply thread has aborted"),
+    }
+}

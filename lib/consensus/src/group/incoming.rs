@@ -1,0 +1,165 @@
+//! A snapshot that is being received: checked first, written to a file beside the state, never held
+//! in memory whole.
+//!
+//! ```text
+//!  call --> packet with raft's message, checked like any packet
+//!       --> the snapshot's head, which must agree with the message
+//!       --> rows into sorted runs --> merged into a file beside the state, durably --> the driver
+//! ```
+//!
+//! If it is dropped at any point, nothing is left behind. The sender repeats a failed one after a
+//! pause.
+//!
+//! Invariants:
+//! * One snapshot at a time.
+//! * The disk keeps the space that a follower's log needs. A snapshot can be sent again, but an
+//!   entry cannot be refused.
+//!
+//! Not here: taking it over (see `driver::install`), the stream's bytes (see `store::SnapshotSource`).
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use platform::task;
+use raft::eraftpb::Message;
+use store::{
+    MemberRoles, ReceivedSnapshot, ReceiverSlot, SnapshotError, SnapshotHead, SnapshotReceiver,
+    StateConfig, StateFileError,
+};
+use tokio::time::timeout;
+use wire::status::{Failure, Status};
+
+use crate::members::conf_state_of;
+use crate::peer::SnapshotStream;
+use crate::protocol::packet::{PacketHead, decode_call};
+use crate::shared::GroupShared;
+
+/// A sender has failed if it sends nothing for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What is needed to receive snapshots.
+pub(crate) struct IncomingConfig {
+    state: StateConfig,
+    slot: ReceiverSlot,
+}
+
+impl IncomingConfig {
+    pub(crate) fn new(state: StateConfig) -> Self {
+        IncomingConfig { state, slot: ReceiverSlot::default() }
+    }
+}
+
+/// A snapshot that was accepted.
+pub(crate) struct IncomingSnapshot {
+    state: StateConfig,
+    slot: ReceiverSlot,
+    message: Message,
+    head: SnapshotHead,
+}
+
+impl IncomingSnapshot {
+    /// Checks what precedes the rows. Returns the reason if the snapshot is refused.
+    pub(crate) fn begin(
+        config: &IncomingConfig,
+        shared: &GroupShared,
+        call: &[u8],
+        admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,
+    ) -> Result<IncomingSnapshot, String> {
+        let (mut packet, head) = decode_call(call, admit)?;
+        let message = packet.messages.remove(0);
+        let head = SnapshotHead::decode(head).map_err(|error| error.to_string())?;
+
+        let metadata = message.get_snapshot().get_metadata();
+        if (metadata.index, metadata.term) != (head.applied_index, head.applied_term)
+            || *metadata.get_conf_state() != conf_state_of(&head.roles)
+        {
+            return Err("its message does not match its header".to_owned());
+        }
+        if !is_member(&head.roles, shared.raft_id) {
+            return Err("this replica is not a member in it".to_owned());
+        }
+
+        let status = *shared.status.lock();
+        if head.applied_index <= status.applied_index.max(status.commit_index)
+            || message.term < status.term
+        {
+            return Err("it is stale".to_owned());
+        }
+
+        let (state, slot) = (config.state.clone(), config.slot.clone());
+        Ok(IncomingSnapshot { state, slot, message, head })
+    }
+
+    /// Receives the rows. The file is complete and durable when it returns.
+    pub(crate) async fn receive(
+        self,
+        shared: &GroupShared,
+        mut body: SnapshotStream,
+    ) -> Result<(Message, ReceivedSnapshot), Failure> {
+        let IncomingSnapshot { state, slot, message, head } = self;
+        let free_min = state.free_min_bytes;
+        let mut receiver =
+            blocking(move || SnapshotReceiver::begin(state, &slot, head, free_min)).await?;
+
+        let late = |_| Failure::new(Status::Retry, "the sender of a snapshot timed out");
+        while let Some(piece) = timeout(IDLE_TIMEOUT, body.next()).await.map_err(late)? {
+            let piece = piece?;
+            receiver = blocking(move || receiver.push(&piece).map(|()| receiver)).await?;
+            note_step(shared)?;
+        }
+
+        let mut has_more = true;
+        while has_more {
+            (has_more, receiver) = blocking(move || Ok((receiver.merge_step()?, receiver))).await?;
+            note_step(shared)?;
+        }
+
+        let received = blocking(move || receiver.finish()).await?;
+        Ok((message, received))
+    }
+}
+
+/// Lets the leader know that the snapshot makes progress. Fails if the group is stopping.
+fn note_step(shared: &GroupShared) -> Result<(), Failure> {
+    shared.snapshot_steps.fetch_add(1, Ordering::Relaxed);
+    match shared.stop_wanted.load(Ordering::Acquire) {
+        true => Err(Failure::new(Status::Retry, "this replica is stopping")),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether raft would accept the snapshot on a replica with this id.
+fn is_member(roles: &MemberRoles, raft_id: u64) -> bool {
+    [&roles.voters, &roles.learners, &roles.voters_outgoing]
+        .iter()
+        .any(|ids| ids.contains(&raft_id))
+}
+
+/// Runs a piece of work off the reactor.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
+) -> Result<T, Failure> {
+    match task::spawn_blocking(work).await {
+        Ok(outcome) => outcome.map_err(|error| failure_of(&error)),
+        Err(error) => {
+            Err(Failure::new(Status::Internal, format!("a snapshot was rejected: {error}")))
+        }
+    }
+}
+
+fn failure_of(error: &SnapshotError) -> Failure {
+    let status = match error {
+        SnapshotError::ReceiverFull { .. } | SnapshotError::File(StateFileError::Full { .. }) => {
+            Status::DiskFull
+        }
+        SnapshotError::Busy => Status::Retry,
+        SnapshotError::Damaged(_) => Status::Corrupt,
+        SnapshotError::Format { .. }
+        | SnapshotError::TooOld
+        | SnapshotError::Foreign { .. }
+        | SnapshotError::Tables { .. } => Status::Invalid,
+        _ => Status::Internal,
+    };
+    Failure::new(status, error.to_string())
+}

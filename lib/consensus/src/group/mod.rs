@@ -1,0 +1,551 @@
+//! A handle to a replicated group: proposes to it, reads from it, reports its status, and accepts
+//! packets from peers.
+//!
+//! Not here: its settings (see `config`), opening (see `open`), the threads' work (see `driver`,
+//! `apply`).
+
+pub(crate) mod incoming;
+pub(crate) mod logger;
+pub(crate) mod open;
+mod prepare;
+mod rebuild;
+mod scrubber;
+mod serve;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use platform::scan::{ScanShare, ScanSpeed};
+use platform::watch;
+use store::{ReadView, SnapshotSource, StoreError, check_tables};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot};
+use uuid::Uuid;
+use wire::group::{GroupInfo, Member, MemberRole, MembershipChange, RecoveryInfo};
+use wire::status::{Failure, Status};
+use wire::upgrade::FeatureLevel;
+
+use crate::backup;
+use crate::config::GroupConfig;
+use crate::error::{ChangeError, OpenError, ProposeError, ReadError};
+use crate::group::incoming::{IncomingConfig, IncomingSnapshot};
+use crate::machine::StateMachine;
+use crate::peer::{PeerEndpoint, SnapshotStream};
+use crate::protocol::fencing::SenderStatus;
+use crate::protocol::packet::{PacketHead, TermCheck, decode};
+use crate::shared::{
+    ChangeReply, DriverInput, GroupPhase, GroupShared, InstallRequest, Priority, Proposal,
+    ProposalPermit, Reply,
+};
+use crate::status::{GroupStatus, Leadership};
+
+/// Why a packet is dropped as long as it is not known whether its process is the peer.
+const UNVERIFIED_SENDER: &str =
+    "its sender has a new incarnation, and its address is still being verified";
+
+/// Why a packet of a second process under one raft id is refused.
+const DUPLICATE_SENDER: &str = "another process runs under its sender's raft id, at the address \
+                                where that replica is known: stop one of the two, and wipe the \
+                                directory of the one that was copied";
+
+/// How long a check of the term waits. Its packets may be lost, and an ordinary read repeats its own.
+const TERM_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A handle to a replicated group. Clones share it. The group stops when the last one is dropped.
+pub struct Group<M: StateMachine> {
+    handle: Arc<GroupInner<M::Reply>>,
+}
+
+struct GroupInner<R> {
+    shared: Arc<GroupShared>,
+    inbox: mpsc::Sender<DriverInput<R>>,
+    proposals_max: usize,
+    command_bytes_max: usize,
+    raft_id: u64,
+    incarnation: Uuid,
+    cluster_id: Uuid,
+    incoming: IncomingConfig,
+}
+
+impl<R> GroupInner<R> {
+    /// Checks whether the messages behind this head may be read.
+    fn admit(&self, head: &PacketHead) -> Result<(), &'static str> {
+        if head.group != self.shared.name {
+            return Err("it is for another group");
+        }
+        if head.cluster_id != self.cluster_id {
+            return Err("it is from another cluster");
+        }
+        if head.to_raft_id != self.raft_id || head.to_incarnation != self.incarnation {
+            return Err("it is for another replica, or another incarnation of this one");
+        }
+        if head.from.raft_id == self.raft_id {
+            return Err(
+                "its sender claims to be this replica: two processes run under one raft id",
+            );
+        }
+        let membership = Arc::clone(&self.shared.membership.lock());
+        membership.admits(head.from.raft_id, head.from.incarnation)?;
+
+        if head.probe != 0 {
+            // Respond even if its process is not verified yet. Otherwise two processes that probe
+            // one another would wait forever.
+            let _ = self
+                .inbox
+                .try_send(DriverInput::AnswerProbe(Box::new(head.from.clone()), head.probe));
+        }
+
+        let recorded = membership.members.get(&head.from.raft_id).map(|member| &member.address);
+        let sender = self.shared.fencing.lock().check_sender(
+            &head.from,
+            head.run_id,
+            head.probe_response,
+            recorded,
+        );
+        match sender {
+            SenderStatus::Current => Ok(()),
+            SenderStatus::Unverified(probe) => {
+                if let Some(probe) = probe {
+                    let _ = self.inbox.try_send(DriverInput::SendProbe(probe));
+                }
+                Err(UNVERIFIED_SENDER)
+            }
+            SenderStatus::Duplicate(known) => {
+                if let Some(known) = known {
+                    tracing::error!(
+                        group = %self.shared.name,
+                        raft_id = head.from.raft_id,
+                        node = %head.from.node,
+                        refused = %head.from.address,
+                        answers = %known,
+                        "two processes run under one raft id, one of them from a copied \
+                         directory: stop the one that is rejected and wipe its directory"
+                    );
+                }
+                Err(DUPLICATE_SENDER)
+            }
+        }
+    }
+}
+
+impl<M: StateMachine> Clone for Group<M> {
+    fn clone(&self) -> Self {
+        Group { handle: Arc::clone(&self.handle) }
+    }
+}
+
+impl<R> Drop for GroupInner<R> {
+    fn drop(&mut self) {
+        // The threads end by themselves. If the inbox is full, they see the flag soon.
+        self.shared.stop_wanted.store(true, Ordering::Release);
+        let _ = self.inbox.try_send(DriverInput::Stop);
+    }
+}
+
+impl<M: StateMachine> Group<M> {
+    /// Opens or creates the group, recovers it and starts its threads. The replay goes on after
+    /// this returns (see [`Group::wait_leader`]). Blocking: call it off the reactor.
+    ///
+    /// # Errors
+    /// Says what the operator can do.
+    pub fn open(config: GroupConfig, mut machine: M) -> Result<Group<M>, OpenError> {
+        config.check()?;
+        check_tables(M::TABLES);
+        let prepared = prepare::prepare(&config, &mut machine)?;
+        open::start(config, machine, prepared)
+    }
+
+    /// Proposes a command and waits until it is applied here. Dropping the future does not cancel
+    /// the command.
+    ///
+    /// # Errors
+    /// Why the command was not applied, or that its outcome is unknown.
+    ///
+    /// # Panics
+    /// If the command is empty, because raft uses empty entries itself.
+    pub async fn propose(&self, command: Bytes) -> Result<M::Reply, ProposeError> {
+        self.propose_with(command, Priority::Ordinary).await
+    }
+
+    /// Proposes a command that frees space. A full disk takes it as long as the reserve lasts.
+    ///
+    /// # Errors
+    /// As [`Group::propose`].
+    ///
+    /// # Panics
+    /// As [`Group::propose`].
+    pub async fn propose_freeing(&self, command: Bytes) -> Result<M::Reply, ProposeError> {
+        self.propose_with(command, Priority::Freeing).await
+    }
+
+    /// Proposes a command.
+    ///
+    /// # Errors
+    /// As [`Group::propose`].
+    ///
+    /// # Panics
+    /// As [`Group::propose`].
+    pub async fn propose_with(
+        &self,
+        command: Bytes,
+        priority: Priority,
+    ) -> Result<M::Reply, ProposeError> {
+        assert!(!command.is_empty(), "a command has bytes");
+        let handle = &self.handle;
+        let (size, size_max) = (command.len(), handle.command_bytes_max);
+        if size > size_max {
+            return Err(ProposeError::TooLarge { size, size_max });
+        }
+
+        if !handle.shared.conflicts().is_empty() {
+            return Err(ProposeError::Conflict);
+        }
+        let Some(permit) = ProposalPermit::take(&handle.shared, handle.proposals_max) else {
+            handle.shared.metrics.proposals_overloaded.increment(1);
+            return Err(ProposeError::Overloaded);
+        };
+
+        let (reply, outcome) = Reply::new(permit);
+        match handle.inbox.try_send(DriverInput::Propose(Proposal { command, priority, reply })) {
+            Ok(()) => outcome.await.unwrap_or(Err(ProposeError::Unknown)),
+            Err(TrySendError::Full(_)) => Err(ProposeError::Overloaded),
+            Err(TrySendError::Closed(_)) => Err(ProposeError::Unknown),
+        }
+    }
+
+    /// Raises the group's feature level, unless it is as high already. A replica whose program does
+    /// not support the level stops at its entry.
+    ///
+    /// # Errors
+    /// As [`Group::propose`], and [`ProposeError::UnknownLevel`].
+    pub async fn raise_level(&self, level: FeatureLevel) -> Result<(), ProposeError> {
+        if !level.is_supported() {
+            return Err(ProposeError::UnknownLevel(level));
+        }
+        if self.status().level >= level {
+            return Ok(());
+        }
+
+        // The state machine does not see the entry, so there is no reply.
+        let outcome =
+            self.propose_with(crate::entry::level::encode(level), Priority::Freeing).await;
+        if self.status().level < level {
+            return Err(outcome.err().unwrap_or(ProposeError::Unknown));
+        }
+        tracing::info!(group = %self.handle.shared.name, %level, "an upgrade was finalized");
+        Ok(())
+    }
+
+    /// Returns a linearizable view. It holds every command acknowledged before the call. With
+    /// peers, a quorum confirms that this replica still leads.
+    ///
+    /// # Errors
+    /// If this replica does not lead or has stopped, if no quorum answers in time, or if a disk knows
+    /// of entries that the group lacks.
+    pub async fn read(&self) -> Result<Arc<ReadView>, ReadError> {
+        self.confirm_leadership().await?;
+        self.confirmed_view()
+    }
+
+    /// Like [`Self::read`], but does not wait for the syncs of the log. Each call sends packets of its
+    /// own, so it is for callers that batch their reads themselves.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_beside_syncs(&self) -> Result<Arc<ReadView>, ReadError> {
+        let Leadership { term, is_leading, .. } = *self.leadership().borrow();
+        let check = self.handle.shared.term_checks.confirm(self.handle.raft_id, term);
+        if is_leading && tokio::time::timeout(TERM_CHECK_TIMEOUT, check).await == Ok(true) {
+            return self.confirmed_view();
+        }
+        self.read().await
+    }
+
+    fn confirmed_view(&self) -> Result<Arc<ReadView>, ReadError> {
+        let shared = &self.handle.shared;
+        if shared.conflicts().is_empty() { shared.newest_view() } else { Err(ReadError::Conflict) }
+    }
+
+    /// Returns once this replica has applied every command that was acknowledged before the call.
+    async fn confirm_leadership(&self) -> Result<(), ReadError> {
+        let shared = &self.handle.shared;
+        if *shared.phase.borrow() == GroupPhase::Stopped {
+            return Err(ReadError::Stopped);
+        }
+
+        // No other replica can have taken leadership from a sole voter, and what was acknowledged
+        // is applied here.
+        if shared.alone.load(Ordering::Acquire) && shared.leading.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let (reply, outcome) = oneshot::channel();
+        self.handle.inbox.send(DriverInput::Read(reply)).await.map_err(|_| ReadError::Stopped)?;
+        outcome.await.unwrap_or(Err(ReadError::Stopped))
+    }
+
+    /// Returns the newest applied rows, for workers and metrics. With peers they are not
+    /// linearizable.
+    ///
+    /// # Errors
+    /// If the state file fails or is closed.
+    pub fn view(&self) -> Result<ReadView, StoreError> {
+        Ok(self.handle.shared.fresh_view()?)
+    }
+
+    /// Returns the bytes of a backup of what this replica has applied when the first piece is asked
+    /// for. Any replica can make one. After an error, the bytes so far are no backup.
+    pub fn backup(&self, speed: ScanSpeed) -> SnapshotStream {
+        let (shared, cluster_id) = (Arc::clone(&self.handle.shared), self.handle.cluster_id);
+        let begin = async move {
+            match shared.begin_snapshot(cluster_id).await {
+                Ok(source) => backup_stream(&shared, source, speed),
+                Err(why) => {
+                    let failure =
+                        Failure::new(Status::Retry, format!("no backup can be made: {why}"));
+                    Box::pin(stream::iter([Err(failure)]))
+                }
+            }
+        };
+        Box::pin(stream::once(begin).flatten())
+    }
+
+    /// Returns the share of the disk's time in which all scans of this replica's state must stay.
+    pub fn scans(&self) -> &ScanShare {
+        &self.handle.shared.scans
+    }
+
+    /// Returns the tables and keys of the damaged rows that a scrub has found since the last call.
+    pub fn take_damaged_rows(&self) -> BTreeSet<(&'static str, Vec<u8>)> {
+        let db = self.handle.shared.db.read();
+        db.as_ref().map(|db| db.health().take_named_rows()).unwrap_or_default()
+    }
+
+    /// Returns whether this node's clock agrees with its peers' median to half a minute. If it does
+    /// not, a leader must do nothing that depends on time.
+    pub fn is_clock_trusted(&self) -> bool {
+        self.handle.shared.clock_is_trusted.load(Ordering::Acquire)
+    }
+
+    /// Returns the group's status.
+    pub fn status(&self) -> GroupStatus {
+        let shared = &self.handle.shared;
+        let status = *shared.status.lock();
+        GroupStatus { is_leader: shared.leading.load(Ordering::Acquire), ..status }
+    }
+
+    /// Resolves when this replica leads and has applied an entry of its term. The log is replayed
+    /// then.
+    ///
+    /// # Errors
+    /// If the group stops before that.
+    pub async fn wait_leader(&self) -> Result<(), ReadError> {
+        let mut phase = self.handle.shared.phase.subscribe();
+        match phase.wait_for(|phase| *phase != GroupPhase::Following).await {
+            Ok(GroupPhase::Leading) => Ok(()),
+            _ => Err(ReadError::Stopped),
+        }
+    }
+
+    /// Follows which replica leads. The receiver ends, with an error, when the group stops.
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.handle.shared.follow_leadership()
+    }
+
+    /// Returns a member, to turn a hint into an address.
+    pub fn member(&self, raft_id: u64) -> Option<Member> {
+        // These have the addresses at which the members were last seen.
+        let infos = self.handle.shared.member_infos.lock();
+        infos.iter().map(|info| &info.member).find(|member| member.raft_id == raft_id).cloned()
+    }
+
+    /// Returns the group as this replica sees it.
+    pub fn info(&self) -> GroupInfo {
+        let status = self.status();
+        let shared = &self.handle.shared;
+        let recovery = RecoveryInfo {
+            era_floor: status.position.era.floor,
+            log_last_term: status.log_last_term,
+            conflicts: [shared.conflicts(), shared.lacking_stamps.lock().clone()].concat(),
+            is_damaged: shared.protection.is_damaged(),
+            backups: if status.is_leader { shared.backups.lock().statuses() } else { Vec::new() },
+        };
+        GroupInfo {
+            recovery,
+            group: self.handle.shared.name.clone(),
+            raft_id: self.handle.raft_id,
+            term: status.term,
+            leader: Some(status.leader).filter(|leader| *leader != 0),
+            commit_index: status.commit_index,
+            applied_index: status.applied_index,
+            log_first_index: status.log_first_index,
+            log_last_index: status.log_last_index,
+            state_hash: format!("{:032x}", status.state_hash),
+            members: self.handle.shared.member_infos.lock().clone(),
+            vote: status.vote,
+            protection: shared.protection.info(shared.alone.load(Ordering::Acquire)),
+        }
+    }
+
+    /// Returns whether this replica was removed from its group. Its directory is of no further use
+    /// then.
+    pub fn is_removed(&self) -> bool {
+        self.handle.shared.membership.lock().former.contains(&self.handle.raft_id)
+    }
+
+    /// Ends the process because this replica's rows are wrong, as peers or checksums show. It is
+    /// not opened again.
+    pub fn quarantine(&self, why: &str) -> ! {
+        self.handle.shared.quarantine(why)
+    }
+
+    /// Changes the membership. Returns when the change is committed and only the new quorum counts.
+    ///
+    /// # Errors
+    /// Why nothing changed, or that the outcome is unknown.
+    pub async fn change_membership(&self, change: MembershipChange) -> Result<(), ChangeError> {
+        self.request_change(|reply| DriverInput::Change(change, reply)).await
+    }
+
+    /// Hands leadership to a voter. Returns when that voter leads.
+    ///
+    /// # Errors
+    /// Why it does not lead, or that the outcome is unknown.
+    pub async fn transfer_leadership(&self, raft_id: u64) -> Result<(), ChangeError> {
+        self.request_change(|reply| DriverInput::Transfer(raft_id, reply)).await
+    }
+
+    /// Hands leadership to `raft_id`, or to the voter that is furthest ahead.
+    ///
+    /// # Errors
+    /// As [`Group::transfer_leadership`].
+    pub async fn hand_over(&self, raft_id: Option<u64>) -> Result<(), ChangeError> {
+        let furthest = || {
+            let members = self.info().members;
+            let others =
+                members.iter().filter(|info| info.role == MemberRole::Voter && !info.is_leader);
+            others.max_by_key(|info| info.match_index).map(|info| info.member.raft_id)
+        };
+        match raft_id.or_else(furthest) {
+            Some(raft_id) => self.transfer_leadership(raft_id).await,
+            None => Err(ChangeError::Refused("there is no other voter to lead".to_owned())),
+        }
+    }
+
+    async fn request_change(
+        &self,
+        input: impl FnOnce(ChangeReply) -> DriverInput<M::Reply>,
+    ) -> Result<(), ChangeError> {
+        if !self.handle.shared.conflicts().is_empty() {
+            return Err(ChangeError::Refused(ProposeError::Conflict.to_string()));
+        }
+        let (reply, outcome) = oneshot::channel();
+        let refused = || ChangeError::Refused("the group has stopped".to_owned());
+        self.handle.inbox.send(input(reply)).await.map_err(|_| refused())?;
+        outcome.await.unwrap_or(Err(ChangeError::Unknown))
+    }
+
+    /// Returns whether this replica has been waiting for its log's disk for seconds. No command is
+    /// committed here meanwhile.
+    pub fn is_stalled(&self) -> bool {
+        self.handle.shared.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Lets a tick pass, where [`GroupConfig::tick`] is zero. Returns whether the replica noticed.
+    pub fn tick(&self) -> bool {
+        self.handle.inbox.try_send(DriverInput::Ticks(1, Arc::default())).is_ok()
+    }
+
+    /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable
+    /// checkpoint and closes. The directory can be opened again when this returns. Later proposals
+    /// get [`ProposeError::Unknown`].
+    pub async fn shutdown(&self) {
+        let mut phase = self.handle.shared.phase.subscribe();
+        // An error means that the threads are gone.
+        let _ = self.handle.inbox.send(DriverInput::Stop).await;
+        let _ = phase.wait_for(|phase| *phase == GroupPhase::Stopped).await;
+    }
+}
+
+#[async_trait]
+impl<M: StateMachine> PeerEndpoint for Group<M> {
+    fn group(&self) -> &str {
+        &self.handle.shared.name
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.handle.shared.status.lock().level
+    }
+
+    async fn receive(&self, batch: Bytes) -> Result<(), Failure> {
+        let handle = &self.handle;
+        let packet = match decode(&batch, |head| handle.admit(head)) {
+            Ok(packet) => packet,
+            // It is lost like any other packet. The sender need not know: a restarted process is
+            // unverified only briefly.
+            Err(UNVERIFIED_SENDER) => return Ok(()),
+            Err(why) => {
+                handle.shared.metrics.packets_refused.increment(1);
+                let text = format!("rejected a batch of messages: {why}");
+                return Err(Failure::new(Status::Invalid, text));
+            }
+        };
+
+        if let Some(check) = packet.head.term_check {
+            let from = packet.head.from.raft_id;
+            match check {
+                TermCheck::Busy { term, for_ms } => {
+                    let _ = handle.inbox.try_send(DriverInput::PeerBusy { from, term, for_ms });
+                }
+                check => handle.shared.term_checks.receive(from, check),
+            }
+            return Ok(());
+        }
+        match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {
+            Ok(()) => Ok(()),
+            // Raft sends again what still matters.
+            Err(_) => Err(Failure::new(Status::Retry, "this replica is busy or stopping")),
+        }
+    }
+
+    async fn receive_snapshot(&self, call: Bytes, body: SnapshotStream) -> Result<(), Failure> {
+        let handle = &self.handle;
+        let incoming = IncomingSnapshot::begin(&handle.incoming, &handle.shared, &call, |head| {
+            handle.admit(head)?;
+            let is_accepted = head.accepted_run_id == handle.shared.run_id;
+            is_accepted.then_some(()).ok_or("its sender has not accepted this node's stamps")
+        });
+        let refused = |why: String| {
+            handle.shared.metrics.packets_refused.increment(1);
+            Failure::new(Status::Invalid, format!("rejected a snapshot: {why}"))
+        };
+        let (message, received) = incoming.map_err(refused)?.receive(&handle.shared, body).await?;
+
+        let (reply, outcome) = oneshot::channel();
+        let install = DriverInput::Install(Box::new(InstallRequest { message, received, reply }));
+        let stopped = || Failure::new(Status::Retry, "this replica has stopped");
+        handle.inbox.send(install).await.map_err(|_| stopped())?;
+        outcome.await.unwrap_or_else(|_| Err(stopped()))
+    }
+}
+
+/// Returns the bytes of a backup of a checkpoint. Damage that it meets begins a scrub, which
+/// reports or repairs it.
+fn backup_stream(
+    shared: &Arc<GroupShared>,
+    source: SnapshotSource,
+    speed: ScanSpeed,
+) -> SnapshotStream {
+    let preface = backup::preface(&shared.name, source.head());
+
+    let (share, shared) = (Arc::clone(&shared.scans), Arc::clone(shared));
+    let rows = source.into_stream(share, speed, move |_| {
+        shared.db.read().as_ref().inspect(|db| db.health().request_scrub());
+    });
+    Box::pin(stream::iter([Ok(preface)]).chain(rows))
+}

@@ -1,0 +1,8 @@
+//! What replicas send to each other, and whose messages they accept.
+//!
+//! Raft messages identify their sender only by a number, which does not reveal a wrong cluster or a
+//! copied directory. `packet` wraps them in a header with the sender's full identity, and `fencing`
+//! rejects a second process that runs under the same Raft ID.
+
+pub(crate) mod fencing;
+pub(crate) mod packet;

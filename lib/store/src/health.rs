@@ -1,0 +1,212 @@
+//! What happens after a page of a state file was found damaged.
+//!
+//! A sole voter with a backup rebuilds the file (see `protection`). For all others:
+//!
+//! | what is damaged | while the state is opened | while it is in use |
+//! | --- | --- | --- |
+//! | rows | it is opened | what needs a damaged row fails; a replica with peers is rebuilt |
+//! | anything else | the start is refused | the process ends, and the next start is refused |
+//! | a read fails | the start is refused | the process ends, and the next start tries again |
+//!
+//! A marker makes the next start read the whole file. Without it, a page that only some requests need
+//! would end the process again and again.
+//!
+//! The damage may be in a row's key. Then a lookup of the right key finds nothing, although the row
+//! is there. So once there are damaged rows, a lookup that finds nothing also checks
+//! whether a corrupt row may have had that key (see `rows`).
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use platform::disk::{DiskIo, OpenMode, is_process_error};
+use platform::fence::OutOfService;
+use platform::pages::DamagedPage;
+
+use crate::error::{ADVICE, ADVICE_FOR_ROWS};
+use crate::protection::Protection;
+
+/// The marker that the state file has been damaged.
+const STATE_DAMAGED: &str = "state.damaged";
+
+/// Maximum number of damaged rows that a scrub names.
+const NAMED_ROWS_MAX: usize = 10_000;
+
+/// Whether a state file is in use and whether it is damaged.
+#[derive(Debug)]
+pub struct StateHealth {
+    group: String,
+    disk: Arc<dyn DiskIo>,
+    in_use: AtomicBool,
+    has_damaged_rows: AtomicBool,
+    /// Whether a scrub should find out now what is damaged.
+    is_scrub_wanted: AtomicBool,
+    /// The tables and keys of the damaged rows that a scrub has found, until the service takes them.
+    named_rows: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
+    /// The first read that has failed.
+    failed_read: OnceLock<String>,
+    /// Set once the group runs.
+    protection: OnceLock<Arc<Protection>>,
+}
+
+impl StateHealth {
+    /// Creates it for a state file that is not in use yet and has no known damage.
+    pub fn new(group: &str, disk: &Arc<dyn DiskIo>) -> Self {
+        StateHealth {
+            group: group.to_owned(),
+            disk: Arc::clone(disk),
+            in_use: AtomicBool::new(false),
+            has_damaged_rows: AtomicBool::new(false),
+            is_scrub_wanted: AtomicBool::new(false),
+            named_rows: Mutex::default(),
+            failed_read: OnceLock::new(),
+            protection: OnceLock::new(),
+        }
+    }
+
+    /// Reports all further damage to `protection` first.
+    pub fn protect(&self, protection: &Arc<Protection>) {
+        let _ = self.protection.set(Arc::clone(protection));
+    }
+
+    /// Ends the process for a rebuild of the state, if there is a backup to rebuild it from.
+    fn rebuild_if_protected(&self, damage: &dyn Display) {
+        if let Some(protection) = self.protection.get() {
+            protection.found_damage(damage);
+        }
+    }
+
+    /// Returns whether damage was found during the last use of the state.
+    pub(crate) fn was_damaged(disk: &dyn DiskIo) -> io::Result<bool> {
+        Ok(disk.list()?.iter().any(|name| name == STATE_DAMAGED))
+    }
+
+    /// Notes that the state is open. From here on, damage can no longer refuse the start.
+    pub fn begin_use(&self) {
+        self.in_use.store(true, Ordering::Release);
+        if self.has_damaged_rows() {
+            let damage = "some rows do not match their checksums";
+            self.rebuild_if_protected(&damage);
+            self.log_damaged_rows(&damage);
+            self.request_scrub();
+        }
+    }
+
+    /// Returns whether a row that is not found must be looked for twice.
+    pub fn has_damaged_rows(&self) -> bool {
+        self.has_damaged_rows.load(Ordering::Relaxed)
+    }
+
+    /// Forgets the damage if all rows were read and are right, or remembers it.
+    pub fn settle(&self, are_rows_intact: bool) -> io::Result<()> {
+        self.has_damaged_rows.store(!are_rows_intact, Ordering::Relaxed);
+        if are_rows_intact {
+            self.disk.remove(STATE_DAMAGED)?;
+            self.disk.sync_names()?;
+        }
+        Ok(())
+    }
+
+    /// Reports a damaged row, or a damaged leaf whose rows are checked one by one.
+    pub fn found_damaged_rows(&self, damage: &dyn Display) {
+        self.rebuild_if_protected(damage);
+        if !self.has_damaged_rows.swap(true, Ordering::Relaxed) {
+            // While the state is opened, it is not known yet whether it will be rebuilt.
+            if self.in_use.load(Ordering::Acquire) {
+                self.log_damaged_rows(damage);
+            }
+            self.write_marker();
+            self.request_scrub();
+        }
+    }
+
+    /// Has a scrub begin soon.
+    pub fn request_scrub(&self) {
+        self.is_scrub_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether a scrub was requested since the last call.
+    pub fn take_scrub_request(&self) -> bool {
+        self.is_scrub_wanted.swap(false, Ordering::Relaxed)
+    }
+
+    /// Remembers a damaged row for [`Self::take_named_rows`].
+    pub fn name_row(&self, table: &'static str, row_key: &[u8]) {
+        let mut rows = self.named_rows.lock();
+        if rows.len() < NAMED_ROWS_MAX {
+            rows.insert((table, row_key.to_vec()));
+        }
+    }
+
+    /// Returns the damaged rows that a scrub has found since the last call.
+    pub fn take_named_rows(&self) -> BTreeSet<(&'static str, Vec<u8>)> {
+        std::mem::take(&mut *self.named_rows.lock())
+    }
+
+    fn log_damaged_rows(&self, damage: &dyn Display) {
+        tracing::error!(
+            group = %self.group,
+            "the state file in {} is damaged: {damage}. Requests that need a damaged row fail, \
+             and all others are unaffected. {}",
+            self.disk.name(),
+            ADVICE_FOR_ROWS
+        );
+    }
+
+    /// Reports other damage. Ends the process if the state is in use.
+    pub fn found_damage(&self, damage: DamagedPage) {
+        if !self.in_use.load(Ordering::Acquire) {
+            return;
+        }
+        self.rebuild_if_protected(&damage);
+
+        let dir = self.disk.name();
+        tracing::error!(
+            group = %self.group,
+            "the state file in {dir} is damaged: {damage}. No wrong data was returned, and the \
+             process exits. {}",
+            ADVICE
+        );
+        self.write_marker();
+        crate::abort::end_replica(&format!("{}: {damage}", self.group));
+    }
+
+    /// Reports that a read has failed.
+    pub(crate) fn found_unreadable(&self, offset: u64, error: &io::Error) {
+        let what = format!("the page at byte {offset} cannot be read: {error}");
+        if !is_process_error(error) && !OutOfService::is_cause_of(error) {
+            self.rebuild_if_protected(&what);
+        }
+        let _ = self.failed_read.set(what);
+    }
+
+    /// Ends the process if a read has failed. redb refuses all later ones, so a leader would go on
+    /// leading without answering.
+    pub fn end_after_failed_read(&self) {
+        let Some(what) = self.failed_read.get() else { return };
+        let dir = self.disk.name();
+        tracing::error!(
+            group = %self.group,
+            "the state file in {dir} has failed: {what}. No wrong data was returned, and this \
+             replica stops. Check the disk if it happens again. {}",
+            ADVICE
+        );
+        platform::abort::abort_and_unwind(&format!("{}: {what}", self.group));
+    }
+
+    /// Makes the next start read the whole state file.
+    pub fn write_marker(&self) {
+        let noted =
+            self.disk.open(STATE_DAMAGED, OpenMode::Either).and_then(|_| self.disk.sync_names());
+        if let Err(error) = noted {
+            tracing::error!(
+                group = %self.group,
+                %error,
+                "cannot record that the state file is damaged"
+            );
+        }
+    }
+}

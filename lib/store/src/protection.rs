@@ -1,0 +1,168 @@
+//! Whether a sole voter can rebuild its state file, and what happens when that file is damaged.
+//!
+//! A sole voter has no peer that could give it a snapshot. So its node keeps an automatic backup
+//! (see `consensus::backup`). A reader that meets damage ends the process (see `health`), and the next
+//! start rebuilds the state (see `consensus::group::rebuild`).
+//!
+//! Invariants:
+//! * While there is a backup, nothing goes on after it has met damage. So the rows depend on the log
+//!   alone, and a rebuild gives the same rows.
+//! * A backup never follows the log past a command that failed for a damaged row.
+
+use std::sync::Arc;
+
+use metrics::{Gauge, counter, gauge};
+use parking_lot::Mutex;
+use platform::disk::DiskIo;
+use wire::clock::{self, UnixMs};
+use wire::group::{ProtectionInfo, ProtectionState};
+use wire::recovery::BackupStatus;
+
+use crate::marker::{Marker, REBUILD_WANTED};
+
+/// A rebuild has helped if no damage is found for this many nanoseconds after it.
+const REBUILD_PROVEN_NS: u64 = 600 * 1_000_000_000;
+
+/// The protection of one replica's state file.
+#[derive(Debug)]
+pub struct Protection {
+    group: String,
+    disk: Arc<dyn DiskIo>,
+    status: Mutex<ProtectionStatus>,
+    /// Shows 1 while the state can be rebuilt.
+    gauge: Gauge,
+}
+
+#[derive(Debug)]
+struct ProtectionStatus {
+    state: ProtectionState,
+    /// When the backup's snapshot was begun.
+    taken_ms: Option<UnixMs>,
+    /// A rebuild needs a snapshot that holds this entry.
+    snapshot_index_min: u64,
+    /// Whether damage was met that no rebuild has repaired.
+    is_damaged: bool,
+    /// The number of rebuilds in a row that are not known to have helped, and when the last ended.
+    unproven_rebuilds: (u64, u64),
+    /// The number of all rebuilds, and the time of the last.
+    rebuilds: [u64; 2],
+    scrubbed_ms: Option<UnixMs>,
+}
+
+impl Protection {
+    /// Creates the protection of a replica that starts.
+    pub fn new(
+        group: &str,
+        disk: &Arc<dyn DiskIo>,
+        has_backup: bool,
+        rebuilds: [u64; 2],
+        unproven_rebuilds: u64,
+    ) -> Self {
+        let labels = [("group", group.to_owned())];
+        counter!("consensus_state_rebuilds_total", &labels).absolute(rebuilds[0]);
+        let gauge = gauge!("consensus_state_copy_kept", &labels);
+        gauge.set(f64::from(has_backup));
+
+        let status = ProtectionStatus {
+            state: if has_backup { ProtectionState::On } else { ProtectionState::Copying },
+            taken_ms: None,
+            snapshot_index_min: 0,
+            is_damaged: false,
+            unproven_rebuilds: (unproven_rebuilds, clock::steady_ns()),
+            rebuilds,
+            scrubbed_ms: None,
+        };
+        Self { group: group.to_owned(), disk: Arc::clone(disk), status: Mutex::new(status), gauge }
+    }
+
+    /// Returns what operators see of it.
+    pub fn info(&self, is_alone: bool) -> ProtectionInfo {
+        let status = self.status.lock();
+        let [rebuilds, rebuilt_ms] = status.rebuilds;
+        ProtectionInfo {
+            state: if is_alone { status.state } else { ProtectionState::HasPeers },
+            copied_ms: status.taken_ms,
+            scrubbed_ms: status.scrubbed_ms,
+            rebuilds,
+            rebuilt_ms: (rebuilds > 0).then_some(rebuilt_ms),
+        }
+    }
+
+    /// Returns whether damage was met that no rebuild has repaired.
+    pub fn is_damaged(&self) -> bool {
+        self.status.lock().is_damaged
+    }
+
+    /// Takes over what the node says about the backup for rebuilds.
+    pub fn set_backup(&self, backup: Option<&BackupStatus>) {
+        let mut status = self.status.lock();
+        let is_new_enough = backup.is_some_and(|it| it.snapshot_index >= status.snapshot_index_min);
+        status.taken_ms = backup.and_then(|it| it.taken_ms);
+        status.state = match backup.map_or(ProtectionState::Copying, |it| it.state) {
+            ProtectionState::On if is_new_enough => ProtectionState::On,
+            _ if status.is_damaged => ProtectionState::Damaged,
+            ProtectionState::On => ProtectionState::Copying,
+            state => state,
+        };
+        status.is_damaged &= status.state != ProtectionState::On;
+        self.gauge.set(f64::from(status.state == ProtectionState::On));
+    }
+
+    /// Turns rebuilds off until the backup has a snapshot that holds the entry `index`.
+    pub fn require_snapshot(&self, index: u64) {
+        let mut status = self.status.lock();
+        status.snapshot_index_min = status.snapshot_index_min.max(index);
+        if status.state == ProtectionState::On {
+            status.state = ProtectionState::Copying;
+        }
+        self.gauge.set(0.0);
+    }
+
+    /// Returns whether the entries after a snapshot give the present rows again.
+    pub fn is_replayable_after(&self, snapshot_index: u64) -> bool {
+        snapshot_index >= self.status.lock().snapshot_index_min
+    }
+
+    /// Records when the last scrub that found no damage has ended.
+    pub fn set_scrubbed_ms(&self, ended_ms: UnixMs) {
+        self.status.lock().scrubbed_ms = Some(ended_ms);
+    }
+
+    /// Records that a scrub has just found no damage.
+    pub fn note_scrubbed(&self) {
+        let mut status = self.status.lock();
+        (status.scrubbed_ms, status.is_damaged) = (Some(clock::now_ms()), false);
+        status.unproven_rebuilds.0 = 0;
+        counter!("consensus_state_scrubs_total", "group" => self.group.clone()).increment(1);
+    }
+
+    /// Reports that the state file is damaged. If there is a backup, the process ends so that its
+    /// next start rebuilds the state. Otherwise this returns.
+    pub fn found_damage(&self, what: &dyn std::fmt::Display) {
+        // The lock stays held to the end, so that no other thread goes on after damage either.
+        let mut status = self.status.lock();
+        if status.state != ProtectionState::On {
+            (status.state, status.is_damaged) = (ProtectionState::Damaged, true);
+            return;
+        }
+
+        tracing::error!(
+            group = %self.group,
+            "the state file in {} is damaged: {what}. No wrong data was returned. The process \
+             restarts and rebuilds the file from its backup and the log",
+            self.disk.name()
+        );
+        let (rebuilds, rebuilt_ns) = status.unproven_rebuilds;
+        let is_recent = clock::steady_ns() < rebuilt_ns + REBUILD_PROVEN_NS;
+        let marker =
+            Marker { numbers: [if is_recent { rebuilds } else { 0 }, 0], reason: what.to_string() };
+
+        let why = format!("{}: {what}", self.group);
+        if let Err(error) = marker.write(&*self.disk, REBUILD_WANTED) {
+            // Without the marker, the next start would only meet the damage again.
+            tracing::error!(group = %self.group, %error, "could not request the rebuild");
+            platform::abort::abort(&why);
+        }
+        platform::abort::restart(&why)
+    }
+}

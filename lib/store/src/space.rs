@@ -1,0 +1,178 @@
+//! Space on the disk: what is refused when it runs out, so that deleting still works.
+//!
+//! A full service must still read and delete, and deleting writes too: a log entry and rows of the
+//! state. The log keeps a spare segment for that (see `consensus::log`). The state file grows in pieces that
+//! are allocated before they are written. If the file system has nothing left, a *reserve* file is
+//! shortened to make space for them:
+//!
+//! ```text
+//!  free bytes     >= disk_free_min and reserve whole     everything passes
+//!                 less, reserve at least half            only commands that free space
+//!                 reserve less than half                 nothing; reads go on
+//! ```
+//!
+//! The lower half of the reserve is for rows of commands that were already accepted, because the
+//! state file's writes wait in its cache. The reserve is filled up again as soon as there is space.
+//!
+//! Not here: who asks (see `consensus::driver`).
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use platform::disk::{BlockFile, DiskIo, OpenMode};
+
+/// The reserve's file.
+pub const RESERVE: &str = "reserve";
+
+/// Which commands the disk has space for, most first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Admission {
+    /// Every command is accepted.
+    All,
+    /// Only commands that free space are accepted.
+    FreeingOnly,
+    /// No command is accepted. Reads still work.
+    Nothing,
+}
+
+impl Admission {
+    /// Encodes it for peers.
+    pub fn to_wire(self) -> u8 {
+        match self {
+            Admission::All => 0,
+            Admission::FreeingOnly => 1,
+            Admission::Nothing => 2,
+        }
+    }
+
+    /// Decodes what a peer sent. Unknown numbers mean that there is no space.
+    pub fn from_wire(level: u8) -> Admission {
+        match level {
+            0 => Admission::All,
+            1 => Admission::FreeingOnly,
+            _ => Admission::Nothing,
+        }
+    }
+}
+
+/// The reserve file of a group and the free space around it.
+#[derive(Debug)]
+pub struct SpaceReserve {
+    disk: Arc<dyn DiskIo>,
+    file: Mutex<Arc<dyn BlockFile>>,
+    size: u64,
+    left: AtomicU64,
+}
+
+impl SpaceReserve {
+    /// Creates or opens the reserve and fills it up as far as there is space.
+    pub fn open(disk: &Arc<dyn DiskIo>, size: u64) -> io::Result<SpaceReserve> {
+        let file = disk.open(RESERVE, OpenMode::Either)?;
+        let left = file.length()?;
+        let reserve = SpaceReserve {
+            disk: Arc::clone(disk),
+            file: Mutex::new(file),
+            size,
+            left: AtomicU64::new(left),
+        };
+
+        if left > size {
+            reserve.file.lock().set_length(size)?;
+            reserve.left.store(size, Ordering::Release);
+        }
+        reserve.refill(0)?;
+        Ok(reserve)
+    }
+
+    /// Checks the disk and returns which commands may pass and how many bytes are free. Refills the
+    /// reserve if that leaves `free_min` bytes.
+    pub fn admission(&self, free_min: u64) -> io::Result<(Admission, u64)> {
+        self.refill(free_min)?;
+        let (left, free) = (self.left.load(Ordering::Acquire), self.free()?);
+        let admission = if left < self.size / 2 {
+            Admission::Nothing
+        } else if left < self.size || free < free_min {
+            Admission::FreeingOnly
+        } else {
+            Admission::All
+        };
+        Ok((admission, free))
+    }
+
+    /// Gives `bytes` of the reserve back to the file system. Returns false if none are left.
+    pub(crate) fn release(&self, bytes: u64) -> io::Result<bool> {
+        let file = self.file.lock();
+        let left = self.left.load(Ordering::Acquire);
+        if left == 0 {
+            return Ok(false);
+        }
+        let rest = left.saturating_sub(bytes);
+        file.set_length(rest)?;
+        self.left.store(rest, Ordering::Release);
+        Ok(true)
+    }
+
+    fn refill(&self, free_min: u64) -> io::Result<()> {
+        let left = self.left.load(Ordering::Acquire);
+        if left == self.size || self.free()? < (self.size - left) + free_min {
+            return Ok(());
+        }
+
+        let file = self.file.lock();
+        match file.allocate(left, self.size - left) {
+            Ok(()) => self.left.store(self.size, Ordering::Release),
+            Err(error) if is_full(&error) => file.set_length(left)?,
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn free(&self) -> io::Result<u64> {
+        Ok(self.disk.space()?.available)
+    }
+}
+
+/// Returns whether an error means that the disk is full or a quota is exceeded.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+#[cfg(test)]
+mod tests {
+    use platform::simulated::SimulatedDisk;
+
+    use super::*;
+
+    const SIZE: u64 = 1 << 20;
+
+    #[test]
+    fn a_used_reserve_lets_pass_less_and_fills_up_again() {
+        let disk = SimulatedDisk::new(64 * SIZE);
+        let disk: Arc<dyn DiskIo> = Arc::new(disk);
+        let reserve = SpaceReserve::open(&disk, SIZE).unwrap();
+        assert_eq!(reserve.admission(0).unwrap().0, Admission::All);
+        assert_eq!(reserve.admission(u64::MAX / 2).unwrap().0, Admission::FreeingOnly);
+
+        assert!(reserve.release(SIZE / 4).unwrap());
+        assert_eq!(disk.open(RESERVE, OpenMode::Existing).unwrap().length().unwrap(), SIZE / 4 * 3);
+        assert_eq!(reserve.admission(u64::MAX / 2).unwrap().0, Admission::FreeingOnly);
+        assert!(reserve.release(SIZE / 2).unwrap());
+        assert_eq!(reserve.admission(u64::MAX / 2).unwrap().0, Admission::Nothing);
+
+        assert!(reserve.release(SIZE).unwrap());
+        assert!(!reserve.release(1).unwrap(), "nothing is left to give");
+        assert_eq!(reserve.admission(0).unwrap().0, Admission::All);
+        assert_eq!(disk.open(RESERVE, OpenMode::Existing).unwrap().length().unwrap(), SIZE);
+    }
+
+    #[test]
+    fn a_smaller_reserve_is_cut_at_open() {
+        let disk = SimulatedDisk::new(64 * SIZE);
+        let disk: Arc<dyn DiskIo> = Arc::new(disk);
+        drop(SpaceReserve::open(&disk, SIZE).unwrap());
+        let reserve = SpaceReserve::open(&disk, SIZE / 2).unwrap();
+        assert_eq!(reserve.left.load(Ordering::Acquire), SIZE / 2);
+    }
+}

@@ -1,0 +1,156 @@
+//! The file below redb: blocks are allocated before they are written, pages are checked when they
+//! are read, and a failed sync ends the process.
+//!
+//! redb doubles its file, and would find the disk full in the middle of a transaction, or worse, in
+//! a late write-back. Here a growing file is only a longer hole. Each piece is allocated when it is
+//! first written, from the reserve if the disk has nothing left. So redb never gets this error,
+//! which it cannot handle, while admission works.
+//!
+//! redb never sees a damaged page (see `platform::pages`), except for a leaf whose rows can still
+//! be told apart, where each row's checksum decides. Damage that is found while the state is opened
+//! refuses the start. Later it ends the process, because redb cannot continue after the error, and
+//! the next start rebuilds the file or says what to do (see `health`).
+//!
+//! Not here: admission (see `space`).
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use metrics::{Counter, counter};
+use parking_lot::Mutex;
+use platform::disk::BlockFile;
+use platform::fence::OutOfService;
+use platform::pages::{DamagedPage, PageChecks};
+use redb::StorageBackend;
+
+use crate::abort::fatal_below_redb;
+use crate::health::StateHealth;
+use crate::space::{SpaceReserve, is_full};
+
+/// Bytes that are allocated at once: few calls, little waste in a young file.
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// Bytes of the reserve that are released at once. More than a piece, because others may take some
+/// in the meantime.
+const RELEASE_BYTES: u64 = 4 * PIECE_BYTES;
+
+#[derive(Debug)]
+pub(crate) struct StateBackend {
+    group: String,
+    file: Arc<dyn BlockFile>,
+    /// The file's length, for those that watch it grow.
+    length: Arc<AtomicU64>,
+    /// The sum of all writes in bytes.
+    pub(super) written_bytes: Arc<AtomicU64>,
+    /// One bit for each piece that is known to be allocated.
+    allocated: Mutex<Vec<u64>>,
+    /// `None` for a file that must not use it.
+    reserve: Option<Arc<SpaceReserve>>,
+    checks: PageChecks,
+    health: Arc<StateHealth>,
+    /// Pages that were read because they were not in the cache of the process.
+    page_reads: Counter,
+}
+
+impl StateBackend {
+    pub(crate) fn open(
+        group: &str,
+        file: Arc<dyn BlockFile>,
+        length: Arc<AtomicU64>,
+        reserve: Option<Arc<SpaceReserve>>,
+        checks: PageChecks,
+        health: Arc<StateHealth>,
+    ) -> io::Result<Self> {
+        length.store(file.length()?, Ordering::Relaxed);
+        Ok(StateBackend {
+            group: group.to_owned(),
+            file,
+            length,
+            written_bytes: Arc::default(),
+            allocated: Mutex::default(),
+            reserve,
+            checks,
+            health,
+            page_reads: counter!("consensus_page_reads_total", "group" => group.to_owned()),
+        })
+    }
+
+    fn ensure_allocated(&self, offset: u64, size: u64) -> io::Result<()> {
+        let mut allocated = self.allocated.lock();
+        for piece in offset / PIECE_BYTES..(offset + size).div_ceil(PIECE_BYTES) {
+            let (word, bit) = ((piece / 64) as usize, 1 << (piece % 64));
+            if allocated.len() <= word {
+                allocated.resize(word + 1, 0);
+            }
+            if allocated[word] & bit == 0 {
+                self.allocate_piece(piece)?;
+                allocated[word] |= bit;
+            }
+        }
+        Ok(())
+    }
+
+    fn allocate_piece(&self, piece: u64) -> io::Result<()> {
+        loop {
+            match self.file.reserve(piece * PIECE_BYTES, PIECE_BYTES) {
+                Err(error) if is_full(&error) => {
+                    let Some(reserve) = &self.reserve else { return Err(error) };
+                    if !reserve.release(RELEASE_BYTES)? {
+                        return Err(error);
+                    }
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+}
+
+impl StorageBackend for StateBackend {
+    fn len(&self) -> io::Result<u64> {
+        self.file.length()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.page_reads.increment(1);
+        let read = self.checks.read(&*self.file, offset, out);
+        match &read {
+            Ok(None) => {}
+            Ok(Some(damage)) => self.health.found_damaged_rows(damage),
+            Err(error) => match DamagedPage::behind(error) {
+                Some(damage) => self.health.found_damage(damage),
+                None => self.health.found_unreadable(offset, error),
+            },
+        }
+        read.map(|_| ())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        let mut allocated = self.allocated.lock();
+        // A part that is cut off becomes a hole if the file grows again.
+        let whole = len / PIECE_BYTES;
+        allocated.truncate((whole / 64 + 1) as usize);
+        if let Some(word) = allocated.get_mut((whole / 64) as usize) {
+            *word &= (1 << (whole % 64)) - 1;
+        }
+        self.file.set_length(len)?;
+        self.length.store(len, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        match self.file.sync_data() {
+            Err(error) if !OutOfService::is_cause_of(&error) => {
+                fatal_below_redb(&self.group, "cannot sync the state file", &error)
+            }
+            // No later call passes a closed fence either, so none can hide the error.
+            outcome => outcome,
+        }
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.ensure_allocated(offset, data.len() as u64)?;
+        self.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+        self.checks.write(&*self.file, offset, data)
+    }
+}

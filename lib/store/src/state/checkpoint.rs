@@ -1,0 +1,165 @@
+//! A pinned checkpoint, whose rows can be read in the order of the file while commands go on.
+//!
+//! A view keeps redb from reusing the pages of the checkpoint. So every page that is written
+//! meanwhile takes new space, and whoever holds a checkpoint must watch that.
+//!
+//! Invariant: the view and the header are of the same commit. Only the thread that writes the state
+//! can ensure that, so others ask it (see `GroupShared::pin_checkpoint`).
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use platform::disk::is_process_error;
+use platform::pages::{Commit, DamagedPage, Finding, ReadFrom, Walk};
+use platform::scan::ScanSpeed;
+
+use super::{STATE, StateDb, StateFile};
+use crate::error::{SnapshotError, StateFileError, StoreError};
+use crate::health::StateHealth;
+use crate::rows::ReadView;
+use crate::system_table::AppliedProgress;
+use crate::table::{Table, unseal_row};
+
+/// Bytes that a checkpoint may hold on a full disk, so that a backup can still be made there. They
+/// are a small part of the reserve.
+const HELD_BYTES_MIN: u64 = 4 << 20;
+
+/// A checkpoint whose pages are not reused while this lives.
+pub struct PinnedCheckpoint {
+    view: ReadView,
+    db: Arc<StateDb>,
+    pub(super) tables: &'static [Table],
+    commit: Commit,
+    /// Bytes of the file when it was pinned.
+    pub(super) file_bytes: u64,
+    /// What [`StateDb::written_bytes`] was then.
+    written_bytes: u64,
+}
+
+impl StateFile {
+    /// Pins the last checkpoint. No batch may have been committed since.
+    pub fn pin(&self) -> Result<PinnedCheckpoint, SnapshotError> {
+        let db = Arc::clone(&self.db);
+        let commit = Commit::newest(&db.file, ReadFrom::CacheOrMedium);
+        Ok(PinnedCheckpoint {
+            view: self.view()?,
+            tables: self.tables,
+            commit: commit.map_err(|error| db.unreadable(error))?,
+            file_bytes: db.length.load(Ordering::Relaxed),
+            written_bytes: db.written_bytes.load(Ordering::Relaxed),
+            db,
+        })
+    }
+}
+
+impl PinnedCheckpoint {
+    /// Returns how far the log was applied at this checkpoint.
+    pub fn progress(&self) -> Result<AppliedProgress, StoreError> {
+        self.view.progress()
+    }
+
+    /// Returns what is known about damage to the state file.
+    pub fn health(&self) -> &StateHealth {
+        self.db.health()
+    }
+
+    /// Begins a walk through all tables.
+    pub fn walk(&self, from: ReadFrom) -> Result<Walk, SnapshotError> {
+        self.commit.read_from(from).walk(|_| true).map_err(|error| self.db.unreadable(error))
+    }
+
+    /// Checks on the medium what a walk leaves out.
+    pub fn check_internal_tables(&self) -> Result<(), SnapshotError> {
+        let newest = Commit::newest(&self.db.file, ReadFrom::Medium);
+        newest.and_then(|it| it.check_internal_tables()).map_err(|error| self.db.unreadable(error))
+    }
+
+    /// Takes a step of a walk of this checkpoint. See `read_rows`.
+    pub fn step(
+        &self,
+        walk: &mut Walk,
+        visit: &mut RowVisitor<'_>,
+    ) -> Result<Option<u64>, SnapshotError> {
+        self.check_space()?;
+        let stepped = read_rows(walk, visit).map_err(|error| self.db.unreadable(error))?;
+        if self.db.is_closed() { Err(closed()) } else { Ok(stepped) }
+    }
+
+    /// Returns the speed for the next step of a scan. It hurries once the file has grown by a
+    /// tenth.
+    pub fn speed(&self, wanted: ScanSpeed) -> ScanSpeed {
+        if self.held_bytes() > self.file_bytes / 10 { ScanSpeed::Full } else { wanted }
+    }
+
+    /// Fails if the checkpoint holds more space than is left for commands. Without other writers,
+    /// that is half of what was free at first. Blocking.
+    pub fn check_space(&self) -> Result<(), SnapshotError> {
+        let held = self.held_bytes();
+        if held > HELD_BYTES_MIN
+            && let Ok(space) = self.db.config.disk.space()
+            && held > space.available.saturating_sub(self.db.config.free_min_bytes)
+        {
+            return Err(SnapshotError::OutOfSpace { path: self.db.config.path(), held });
+        }
+        Ok(())
+    }
+
+    /// Returns an upper bound of the space in bytes that the checkpoint keeps from being reused.
+    fn held_bytes(&self) -> u64 {
+        self.db.written_bytes.load(Ordering::Relaxed) - self.written_bytes
+    }
+
+    /// Returns the error for a row that does not fit its checksum.
+    pub(super) fn damaged_row(&self, row: StoreError) -> SnapshotError {
+        SnapshotError::DamagedRow { path: self.db.config.path(), row }
+    }
+}
+
+/// Takes a row's table, its key, its stored bytes, and its value if these fit their checksum.
+pub(crate) type RowVisitor<'v> = dyn FnMut(&str, &[u8], &[u8], Option<&[u8]>) + 'v;
+
+/// Takes a step of a walk through a state, and visits each row. Returns the number of bytes, or
+/// `None` after the end.
+///
+/// # Errors
+/// If more is damaged than single rows. A damaged leaf whose rows are all right is an older one,
+/// which remained because the disk lost a write.
+pub(super) fn read_rows(walk: &mut Walk, visit: &mut RowVisitor<'_>) -> io::Result<Option<u64>> {
+    let mut damage = None;
+    let stepped = walk.step(|table, finding| {
+        let (rows, mut unexplained) = match finding {
+            Finding::Rows(rows) => (rows, None),
+            Finding::SuspectRows(page, rows) => (rows, Some(page)),
+            Finding::Lost(error) => return damage = Some(error),
+        };
+        for (row_key, stored) in rows {
+            let value = unseal_row(table, row_key, stored);
+            unexplained = unexplained.filter(|_| value.is_some());
+            visit(table, row_key, stored, value);
+        }
+        if let Some(page) = unexplained {
+            damage = Some(io::Error::new(io::ErrorKind::InvalidData, page));
+        }
+    })?;
+    damage.map_or(Ok(stepped), Err)
+}
+
+impl StateDb {
+    /// Explains an error of a walk.
+    fn unreadable(&self, source: io::Error) -> SnapshotError {
+        // Nothing is pinned any more, and another process may have the file.
+        if self.is_closed() {
+            return closed();
+        }
+        let (dir, path) = (self.config.dir(), self.config.dir().join(STATE));
+        if DamagedPage::behind(&source).is_none() && is_process_error(&source) {
+            return StateFileError::Io { action: "read", path, source }.into();
+        }
+        SnapshotError::DamagedPage { dir, path, what: source.to_string() }
+    }
+}
+
+fn closed() -> SnapshotError {
+    StoreError::from(redb::Error::DatabaseClosed).into()
+}

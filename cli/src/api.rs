@@ -4,7 +4,7 @@ use admin_api::{Client, Endpoint, GetBucket, ListBuckets};
 use clap::Args;
 use serde::Serialize;
 use wire::names::BucketName;
-use wire::operator::NamespaceBucket;
+use wire::om::operator::NamespaceBucket;
 
 use crate::address::s3_volume;
 use crate::connection::ConnectionArgs;

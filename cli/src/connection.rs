@@ -34,7 +34,7 @@ use node::Endpoints;
 use node::config::Config;
 use node::identity::{ClusterIdentity, Credentials};
 use s3_client::S3Client;
-use wire::node::NodeInfo;
+use wire::cluster::node::NodeInfo;
 use wire::om::Secret;
 
 use self::files::{ServerFiles, on_loopback};
@@ -526,7 +526,7 @@ impl Server {
     }
 
     /// Gives a new fingerprint to the saved profiles that know this server by its old one.
-    pub(crate) fn pin(&self, fingerprint: wire::join::Fingerprint) -> anyhow::Result<()> {
+    pub(crate) fn pin(&self, fingerprint: wire::cluster::join::Fingerprint) -> anyhow::Result<()> {
         let Some(used) = self.profile.as_ref().filter(|it| it.fingerprint.is_some()) else {
             return Ok(());
         };

@@ -18,7 +18,7 @@ use http_client::Endpoint;
 use node::config::Admin;
 use serde_json::json;
 use tokio::time::timeout;
-use wire::join::Fingerprint;
+use wire::cluster::join::Fingerprint;
 use wire::om::Secret;
 
 use crate::connection::profile::Profile;

@@ -18,7 +18,9 @@ use node::recovery::{Recovery, RecoveryOptions, RecoverySource, StoreInUse};
 use node::{Endpoints, SetupError};
 use platform::disk::block_file;
 use wire::ids::OmGroupId;
-use wire::reconcile::{GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation};
+use wire::storage::reconcile::{
+    GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation,
+};
 
 use crate::admin::reconcile;
 use crate::api::CliContext;

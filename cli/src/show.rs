@@ -11,8 +11,8 @@
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use indicatif::{ProgressBar, ProgressStyle};
-use wire::block::Replication;
 use wire::clock::UnixMs;
+use wire::storage::block::Replication;
 
 /// Formats a table. If a column's name begins with `>`, the column holds numbers.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {

@@ -16,7 +16,7 @@ use admin_api::{
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use wire::clock;
-use wire::load::{Caller, Callers};
+use wire::monitoring::load::{Caller, Callers};
 
 use crate::admin::overview_text;
 use crate::connection::ConnectionArgs;

@@ -10,7 +10,7 @@ use node::config::Size;
 use wire::clock::{self, UnixMs};
 use wire::names::BucketName;
 use wire::om::UserId;
-use wire::operator::{Quota, VolumeInfo};
+use wire::om::operator::{Quota, VolumeInfo};
 
 use crate::address::parse_volume;
 use crate::api::{CliContext, PageArgs, more};

@@ -8,10 +8,10 @@ use client::http::Throttle;
 use client::key_writer::WriterConfig;
 use parking_lot::RwLock;
 use platform::worker::Workers;
-use wire::block::Replication;
 use wire::host::HostPort;
 use wire::limits::{BLOCK_BYTES_DEFAULT, CHUNK_BYTES, COMMIT_BLOCKS_MAX};
 use wire::om::{BucketInfo, RootKey, StorageClass, UserId};
+use wire::storage::block::Replication;
 
 use crate::key_service::KeyService;
 use crate::logs::access_log::AccessLog;
@@ -139,7 +139,9 @@ pub struct MinioMode {
 #[async_trait::async_trait]
 pub trait DatanodeList: std::fmt::Debug + Send + Sync {
     /// Returns all datanodes as SCM knows them now.
-    async fn list(&self) -> Result<Vec<wire::operator::DatanodeInfo>, client::service::CallError>;
+    async fn list(
+        &self,
+    ) -> Result<Vec<wire::scm::operator::DatanodeInfo>, client::service::CallError>;
 }
 
 /// Where the web console is.

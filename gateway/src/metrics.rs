@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use metrics::{Counter, Histogram, counter, gauge, histogram};
 use parking_lot::{Mutex, RwLock};
-use wire::load::Traffic;
+use wire::monitoring::load::Traffic;
 
 /// The metrics of requests by operation and class of status. Keeps them, because finding one by its
 /// labels takes longer than counting.

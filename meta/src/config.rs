@@ -6,12 +6,12 @@ use std::sync::Arc;
 use client::service::OmService;
 use platform::disk::DiskIo;
 use platform::worker::Workers;
-use wire::block::Replication;
 use wire::cluster_key::ClusterKey;
 use wire::ids::{ClusterId, OmGroupId};
-use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_MAX, SESSION_SILENCE_MS};
+use wire::object::lifecycle::Day;
 use wire::om::{SnapshotSchedule, StorageClass};
+use wire::storage::block::Replication;
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 

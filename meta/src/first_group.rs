@@ -13,7 +13,7 @@ use client::service::{CallError, call_om, wrong_reply};
 use futures_util::future::try_join_all;
 use serde_bytes::ByteBuf;
 use store::{ReadView, Rows};
-use wire::group::MemberRole;
+use wire::cluster::group::MemberRole;
 use wire::ids::{OmGroupId, WriteId};
 use wire::om::{
     AccessCheck, Authority, BatchedCall, BatchedReply, BucketRef, OmCall, OmRequest,

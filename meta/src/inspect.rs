@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use serde::de::DeserializeOwned;
 use store::StoreError;
 use wire::ids::{SessionId, VersionOrder};
-use wire::version_id::VersionIdKey;
+use wire::object::version_id::VersionIdKey;
 
 use crate::state::Reply;
 use crate::state::blocks::schema::{

@@ -14,7 +14,7 @@ use client::service::ScmService;
 use consensus::{Group, GroupConfig, LeaderTerms, Leadership};
 use futures_util::future::BoxFuture;
 use platform::{task, watch, worker};
-use wire::worker::OM_STATE_WORKER;
+use wire::cluster::worker::OM_STATE_WORKER;
 
 use crate::config::OmConfig;
 use crate::error::OmError;
@@ -92,14 +92,14 @@ mod tests {
     use client::service::{CallError, OmService, call_om};
     use parking_lot::Mutex;
     use tempfile::TempDir;
-    use wire::block::{DatanodeAddress, Pipeline, Replication, TokenKey};
+    use wire::cluster::group::GetGroup;
     use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId};
     use wire::om::{
         CreateBucket, GetBucket, OmCall, OpenSession, RenewSession, TakeLoan, WriteContext,
     };
-    use wire::operator::GetGroup;
     use wire::scm::{Lease, LeasesSynced, ScmReply, ScmRequest};
     use wire::status::{Failure, Status};
+    use wire::storage::block::{DatanodeAddress, Pipeline, Replication, TokenKey};
 
     use super::*;
     use crate::state::tests::{block_id, bucket_ref, commit_key, entry_of, user};

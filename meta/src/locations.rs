@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation};
-use wire::erasure::CodedContainer;
 use wire::ids::{ContainerId, DatanodeId, Generation};
+use wire::storage::block::{ContainerLocation, DatanodeAddress, ReplicaLocation};
+use wire::storage::erasure::CodedContainer;
 
 /// Milliseconds for which the location of a container is used while it is open or being repaired.
 const UNSETTLED_TTL_MS: u64 = 10_000;

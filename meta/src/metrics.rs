@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::RwLock;
-use wire::operator::LifecycleCounts;
+use wire::om::operator::LifecycleCounts;
 
 /// Handles to OM's metrics.
 pub(crate) struct Metrics {

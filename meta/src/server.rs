@@ -21,17 +21,17 @@ use consensus::{
     SnapshotStream,
 };
 use parking_lot::RwLock;
-use platform::scan::{ScanSpeed, StepDeadline};
+use platform::database::scan::{ScanSpeed, StepDeadline};
 use platform::{task, watch};
 use store::{ReadView, StoreError, Table};
 use wire::clock;
-use wire::group::{GroupInfo, MemberRole};
+use wire::cluster::group::{GroupInfo, MemberRole};
+use wire::cluster::recovery::OmEra;
+use wire::cluster::worker::WorkerStatus;
 use wire::host::HostPort;
 use wire::ids::BucketId;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
-use wire::recovery::OmEra;
 use wire::status::{Failure, Status};
-use wire::worker::WorkerStatus;
 
 use crate::config::OmConfig;
 use crate::error;

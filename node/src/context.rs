@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use platform::task::{self, JoinHandle};
 use platform::worker::{self, Worker, Workers};
 use tokio::time::sleep;
-use wire::recovery::{GroupReply, GroupRequest, Stamp};
+use wire::cluster::recovery::{GroupReply, GroupRequest, Stamp};
 use wire::status::{Failure, Status};
 
 use crate::cluster::peers::OtherNodes;

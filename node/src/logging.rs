@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::{self, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use wire::diagnostics::LogEntry;
+use wire::monitoring::diagnostics::LogEntry;
 
 /// Directives that apply unless the user's filter names the same target. rustls warns about every
 /// client that addresses the server by IP, which is harmless. The brokers' clients log each failed

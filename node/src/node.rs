@@ -18,13 +18,13 @@ use client::http::{Throttle, serve_operators};
 use futures_util::future::LocalBoxFuture;
 use gateway::{ConsoleLocation, GatewayConfig};
 use platform::machine::Machine;
+use platform::memory;
 use platform::net::Listener;
-use platform::task::{AbortOnDropHandle, JoinHandle};
+use platform::task::{self, AbortOnDropHandle, JoinHandle};
 use platform::worker::{self, Workers};
-use platform::{memory, task};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use wire::cluster_key::ClusterKey;
-use wire::domain::NodeUrls;
+use wire::storage::domain::NodeUrls;
 
 use crate::cluster::join::{Sponsor, common_settings};
 use crate::config::{Config, Role};
@@ -328,7 +328,7 @@ impl Node {
     pub async fn is_closed(&self) -> bool {
         let status = client::service::call_om(
             &**self.roles.om.first(),
-            wire::reconcile::GetReconciliation {},
+            wire::storage::reconcile::GetReconciliation {},
         );
         status.await.is_ok_and(|status| status.is_closed)
     }

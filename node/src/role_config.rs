@@ -11,11 +11,11 @@ use meta::OmConfig;
 use platform::fs;
 use platform::open_files::share;
 use scm::ScmConfig;
-use wire::block::Replication;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::ClusterKey;
-use wire::lifecycle::Day;
 use wire::limits::BLOCK_BYTES_MAX;
-use wire::upgrade::FeatureLevel;
+use wire::object::lifecycle::Day;
+use wire::storage::block::Replication;
 
 use crate::config::{Config, Group};
 use crate::error::SetupError;

@@ -22,9 +22,9 @@ use client::service::{Datanodes, GatewayService, NodeService};
 use platform::task::AbortOnDropHandle;
 use platform::worker::Workers;
 use tokio_util::sync::CancellationToken;
-use wire::domain::{NodeHardware, NodeUrls};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
+use wire::storage::domain::{NodeHardware, NodeUrls};
 
 use crate::cluster::address_refresh::AddressRefresher;
 use crate::cluster::link_check::LinkCheck;
@@ -119,7 +119,7 @@ impl Roles {
             rack: rack.clone(),
             drives: reported.node.disks.drives(),
             disk_set: reported.disk_status(),
-            state_memory: platform::read_ahead::state_memory(),
+            state_memory: platform::database::read_ahead::state_memory(),
         };
         let report = WorkerReport {
             workers: workers.clone(),

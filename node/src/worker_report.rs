@@ -11,12 +11,12 @@ use client::failover::ScmClient;
 use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::sync::Notify;
-use wire::domain::NodeHardware;
+use wire::cluster::node::Standing;
+use wire::cluster::upgrade::{ProgramVersion, ReportProcess};
+use wire::cluster::worker::{REPORT_INTERVAL_MS, ReportWorkers};
 use wire::host::HostPort;
-use wire::node::Standing;
 use wire::status::Failure;
-use wire::upgrade::{ProgramVersion, ReportProcess};
-use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
+use wire::storage::domain::NodeHardware;
 
 use crate::cluster::peers::OtherNodes;
 use crate::identity::rotation::NodeKeys;

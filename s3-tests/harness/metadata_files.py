@@ -1,5 +1,5 @@
 """Reads the state files and logs of a stopped server, so that tests can damage bytes that are in
-use. `lib/platform/src/pages.rs` and `docs/formats/log.md` describe the formats.
+use. `lib/platform/src/database/pages.rs` and `docs/formats/log.md` describe the formats.
 """
 
 import collections

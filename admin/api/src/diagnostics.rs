@@ -2,7 +2,7 @@
 
 use http::Method;
 use serde::{Deserialize, Serialize};
-use wire::diagnostics::{LogEntry, Setting};
+use wire::monitoring::diagnostics::{LogEntry, Setting};
 
 use crate::Endpoint;
 

@@ -7,7 +7,7 @@ use http::Method;
 #[cfg(feature = "schema")]
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
-use wire::group::GroupInfo;
+use wire::cluster::group::GroupInfo;
 use wire::ids::OmGroupId;
 
 use crate::{ByteStream, Endpoint};

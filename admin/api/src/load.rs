@@ -2,7 +2,7 @@
 
 use http::Method;
 use serde::{Deserialize, Serialize};
-use wire::load::Callers;
+use wire::monitoring::load::Callers;
 use wire::om::{ListRateLimits, RateLimits};
 
 use crate::Endpoint;

@@ -4,7 +4,7 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use wire::names::BucketName;
 use wire::om::UserId;
-use wire::operator::{NamespaceBucket, Quota, VolumeInfo};
+use wire::om::operator::{NamespaceBucket, Quota, VolumeInfo};
 
 use crate::{Endpoint, Page};
 

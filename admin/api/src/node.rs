@@ -3,8 +3,8 @@
 use http::Method;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
-use wire::node::{NodeInfo, NodeState};
-use wire::operator::DatanodeInfo;
+use wire::cluster::node::{NodeInfo, NodeState};
+use wire::scm::operator::DatanodeInfo;
 
 use crate::Endpoint;
 

@@ -2,18 +2,21 @@
 
 use http::Method;
 use serde::{Deserialize, Serialize};
-use wire::block::Replication;
 use wire::clock::UnixMs;
-use wire::erasure::ErasureCode;
 use wire::ids::{ContainerId, LocalId};
 use wire::names::{BucketName, KeyName};
-use wire::om::{EncryptionKeyChange, EncryptionKeyInfo, ListEncryptionKeys};
-use wire::operator::{
-    ConfirmTime, ContainerHealth, ContainerKey, GetLifecycle, GetOmOverview, LifecyclePreview,
-    LifecycleStatus, OmOverview, PauseLifecycle, PreviewLifecycle, ReplicaInfo,
-    SetDefaultReplication, TimeConfirmed,
+use wire::om::operator::{
+    ContainerKey, GetLifecycle, GetOmOverview, LifecyclePreview, LifecycleStatus, OmOverview,
+    PreviewLifecycle, TimeConfirmed,
+};
+use wire::om::{
+    ConfirmTime, EncryptionKeyChange, EncryptionKeyInfo, ListEncryptionKeys, PauseLifecycle,
+    SetDefaultReplication,
 };
 use wire::scm::ContainerState;
+use wire::scm::operator::{ContainerHealth, ReplicaInfo};
+use wire::storage::block::Replication;
+use wire::storage::erasure::ErasureCode;
 
 use crate::{Endpoint, Page};
 

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use http::Method;
 use serde::{Deserialize, Serialize};
-use wire::group::GroupInfo;
+use wire::cluster::group::GroupInfo;
 use wire::ids::OmGroupId;
 use wire::names::VolumeName;
-use wire::operator::{NamespaceBucket, OmOverview};
+use wire::om::operator::{NamespaceBucket, OmOverview};
 
 use crate::Endpoint;
 

@@ -3,7 +3,7 @@
 use http::Method;
 use serde::{Deserialize, Serialize};
 use wire::ids::OmGroupId;
-use wire::reconcile::{
+use wire::storage::reconcile::{
     GetReconciliation, ReconciliationStatus, RestoreConfirmed, StartReconciliation,
 };
 

@@ -3,14 +3,14 @@
 use http::Method;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
-use wire::domain::SetFailureDomain;
-use wire::erasure::{GetCoding, SetCoding};
 use wire::ids::{ContainerId, DatanodeId};
-use wire::operator::{
+use wire::scm::ContainerState;
+use wire::scm::operator::{
     CodingInfo, ContainerDetails, ContainerHealth, DatanodeInfo, GetRepair, GetScmOverview,
     ListDatanodes, ListPipelines, PipelineInfo, RepairInfo, ScmOverview,
 };
-use wire::scm::ContainerState;
+use wire::storage::domain::SetFailureDomain;
+use wire::storage::erasure::{GetCoding, SetCoding};
 
 use crate::{Endpoint, KeyList, Page};
 

@@ -2,8 +2,8 @@
 
 use http::Method;
 use serde::{Deserialize, Serialize};
-use wire::operator::DatanodeInfo;
-use wire::scrub::StartScrub;
+use wire::scm::operator::DatanodeInfo;
+use wire::storage::scrub::StartScrub;
 
 use crate::Endpoint;
 

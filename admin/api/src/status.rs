@@ -5,16 +5,14 @@ use std::fmt;
 
 use http::Method;
 use serde::{Deserialize, Serialize};
-use wire::block::Replication;
-use wire::domain::{DiskSetStatus, Drive, FailureDomain};
-use wire::group::GroupInfo;
+use wire::cluster::group::GroupInfo;
+use wire::cluster::node::NodeInfo;
 use wire::ids::OmGroupId;
-use wire::node::NodeInfo;
 use wire::om::TargetInfo;
-use wire::operator::{
-    CodingInfo, DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview,
-    RepairInfo, ScmOverview,
-};
+use wire::om::operator::{DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, OmOverview};
+use wire::scm::operator::{CodingInfo, DatanodeInfo, RepairInfo, ScmOverview};
+use wire::storage::block::Replication;
+use wire::storage::domain::{DiskSetStatus, Drive, FailureDomain};
 
 use crate::{Endpoint, OmGroupStatus, ProblemCode};
 

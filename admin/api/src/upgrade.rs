@@ -2,9 +2,9 @@
 
 use http::Method;
 use serde::{Deserialize, Serialize};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::upgrade::FeatureLevel;
 
 use crate::endpoint::Endpoint;
 

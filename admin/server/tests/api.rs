@@ -21,31 +21,33 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tower::ServiceExt;
 use uuid::Uuid;
-use wire::block::{BlockEntry, DatanodeAddress, Replication};
-use wire::checksum::Etag;
-use wire::chunk::BlockDigest;
 use wire::clock;
+use wire::cluster::group::{GroupInfo, Member, MemberInfo, MemberRole};
+use wire::cluster::key_rotation::{KeyId, KeyPhase, KeyState, NextKeys};
+use wire::cluster::node::LivenessInfo;
+use wire::cluster::recovery::{NodeReply, NodeRequest};
+use wire::cluster::upgrade::FeatureLevel;
+use wire::cluster::worker::{NodeWorkers, WorkerActivity, WorkerStatus};
 use wire::cluster_key::ClusterKey;
 use wire::gateway::{
     AccessDecision, Activity, AnsweredRequest, GatewayReply, GatewayRequest, RefusedRequest,
 };
-use wire::group::{GroupInfo, Member, MemberInfo, MemberRole};
 use wire::host::HostPort;
 use wire::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId, PipelineId,
     VersionId, WriteId,
 };
-use wire::key_rotation::{KeyId, KeyPhase, KeyState, NextKeys};
 use wire::names::BucketName;
+use wire::object::checksum::Etag;
+use wire::om::operator::*;
 use wire::om::{
     self, KeyAttributes, KeyHead, KeyInfo, OmReply, OmRequest, Rejection, StorageClass, UserId,
 };
-use wire::operator::*;
-use wire::recovery::{NodeReply, NodeRequest};
+use wire::scm::operator::*;
 use wire::scm::{ContainerState, DiskReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
-use wire::worker::{NodeWorkers, WorkerActivity, WorkerStatus};
+use wire::storage::block::{BlockEntry, DatanodeAddress, Replication};
+use wire::storage::chunk::BlockDigest;
 
 const NOW_LONG_AGO_MS: u64 = 1_000_000;
 
@@ -60,15 +62,15 @@ struct FakeServices {
 }
 
 /// The dead node that owns the datanode d1.
-fn node_record() -> wire::node::NodeInfo {
-    wire::node::NodeInfo {
+fn node_record() -> wire::cluster::node::NodeInfo {
+    wire::cluster::node::NodeInfo {
         id: Some(wire::ids::NodeId(Uuid::from_u128(0xa1))),
         name: "d1".to_owned(),
         address: None,
         roles: Vec::new(),
         version: String::new(),
         joined_ms: 0,
-        state: wire::node::NodeState::InService,
+        state: wire::cluster::node::NodeState::InService,
         liveness: LivenessInfo::Dead,
         silent_ms: None,
         datanodes: vec![DatanodeId(Uuid::from_u128(0xd1))],
@@ -156,8 +158,8 @@ fn group(name: &str) -> GroupInfo {
         state_hash: "ab".into(),
         members: vec![member(1, true), member(2, true), member(3, false)],
         vote: 1,
-        protection: wire::group::ProtectionInfo::default(),
-        recovery: wire::group::RecoveryInfo::default(),
+        protection: wire::cluster::group::ProtectionInfo::default(),
+        recovery: wire::cluster::group::RecoveryInfo::default(),
     }
 }
 
@@ -609,8 +611,8 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
 struct FakeIssuer;
 
 impl admin::KeyIssuer for FakeIssuer {
-    fn fingerprint(&self) -> Option<wire::join::Fingerprint> {
-        Some(wire::join::Fingerprint([1; 32]))
+    fn fingerprint(&self) -> Option<wire::cluster::join::Fingerprint> {
+        Some(wire::cluster::join::Fingerprint([1; 32]))
     }
 
     fn generate(&self, generation: u64) -> Result<NextKeys, String> {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
-use wire::erasure::{CodeChoice, GetCoding, SetCoding};
-use wire::operator::CodingInfo;
+use wire::scm::operator::CodingInfo;
+use wire::storage::erasure::{CodeChoice, GetCoding, SetCoding};
 
 use super::waiting::call_retrying;
 use crate::api::CliContext;

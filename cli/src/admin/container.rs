@@ -6,12 +6,12 @@ use admin_api::{
 use anyhow::Context;
 use clap::Subcommand;
 use serde::de::DeserializeOwned;
-
 use wire::clock::{self, UnixMs};
+use wire::cluster::node::LivenessInfo;
 use wire::ids::{ContainerId, LocalId};
-use wire::operator::{
-    ContainerDetails, ContainerHealth, ContainerKey, LivenessInfo, PAGE_MAX, ReplicaInfo,
-};
+use wire::limits::PAGE_MAX;
+use wire::om::operator::ContainerKey;
+use wire::scm::operator::{ContainerDetails, ContainerHealth, ReplicaInfo};
 
 use super::word;
 use crate::api::{CliContext, PageArgs, more};
@@ -266,9 +266,9 @@ fn keys_text(keys: &[ContainerKey]) -> String {
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::block::Replication;
     use wire::ids::{DatanodeId, Generation, PipelineId, WriteId};
     use wire::scm::ContainerState;
+    use wire::storage::block::Replication;
 
     use super::*;
 

@@ -2,9 +2,8 @@
 //! metadata is.
 
 use admin_api::{Damage, GetDamage, KeyRef};
-use wire::operator::DeleteDamagedKey;
-
 use wire::names::{BucketName, KeyName};
+use wire::om::operator::DeleteDamagedKey;
 
 use crate::address::S3Address;
 use crate::api::CliContext;
@@ -114,7 +113,7 @@ fn key_table(keys: &[KeyRef]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wire::operator::{DamagedRow, DamagedRows};
+    use wire::om::operator::{DamagedRow, DamagedRows};
 
     use super::*;
 

@@ -14,10 +14,9 @@ use admin_api::{
 };
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wire::health::Health;
-use wire::operator::{
-    DatanodeInfo, GetRepair, ListDatanodes, LivenessInfo, OperationalInfo, RepairInfo,
-};
+use wire::cluster::node::LivenessInfo;
+use wire::scm::operator::{DatanodeInfo, GetRepair, ListDatanodes, OperationalInfo, RepairInfo};
+use wire::storage::health::Health;
 
 use super::waiting::{Progress, WaitArgs, call_retrying};
 use super::word;
@@ -422,10 +421,10 @@ pub(super) fn list_text(all: &[DatanodeInfo]) -> String {
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::block::DatanodeAddress;
     use wire::ids::{ContainerId, DatanodeId};
-    use wire::operator::CopyInfo;
     use wire::scm::DiskReport;
+    use wire::scm::operator::CopyInfo;
+    use wire::storage::block::DatanodeAddress;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! `ferrozone admin failure-domain`: shows or chooses what holds at most one replica of a container.
 
 use clap::ValueEnum;
-use wire::domain::{FailureDomain, SetFailureDomain};
-use wire::operator::{GetScmOverview, ScmOverview};
+use wire::scm::operator::{GetScmOverview, ScmOverview};
+use wire::storage::domain::{FailureDomain, SetFailureDomain};
 
 use crate::api::CliContext;
 

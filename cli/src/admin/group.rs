@@ -7,14 +7,14 @@ use admin_api::{GetGroup, GetOmGroups, Refusal, RemoveMember, Service, TransferL
 use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
-use wire::block::Replication;
 use wire::clock::{self, UnixMs};
-use wire::group::{GroupInfo, Member, MemberInfo};
+use wire::cluster::group::{GroupInfo, Member, MemberInfo};
 use wire::ids::OmGroupId;
 use wire::names::BucketName;
-use wire::operator::{
-    ConfirmTime, GetOmOverview, GetScmOverview, OmOverview, ScmOverview, SetDefaultReplication,
-};
+use wire::om::operator::{GetOmOverview, OmOverview};
+use wire::om::{ConfirmTime, SetDefaultReplication};
+use wire::scm::operator::{GetScmOverview, ScmOverview};
+use wire::storage::block::Replication;
 
 use super::word;
 use crate::address::parse_bucket;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
 use wire::clock::{self, UnixMs};
-use wire::lifecycle::Day;
 use wire::names::BucketName;
-use wire::operator::{
-    GetLifecycle, LifecycleCounts, LifecyclePreview, LifecycleStatus, PauseLifecycle,
-    PreviewLifecycle,
+use wire::object::lifecycle::Day;
+use wire::om::PauseLifecycle;
+use wire::om::operator::{
+    GetLifecycle, LifecycleCounts, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
 };
 
 use crate::address::parse_bucket;
@@ -237,7 +237,7 @@ fn preview_text(preview: &LifecyclePreview, now_ms: UnixMs) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wire::operator::{LifecycleExample, RulePreview};
+    use wire::om::operator::{LifecycleExample, RulePreview};
 
     use super::*;
 

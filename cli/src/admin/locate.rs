@@ -88,10 +88,11 @@ fn block_rows(block: &BlockLocation) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::block::Replication;
+    use wire::cluster::node::LivenessInfo;
     use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
-    use wire::operator::{ContainerHealth, LivenessInfo, ReplicaInfo};
     use wire::scm::ContainerState;
+    use wire::scm::operator::{ContainerHealth, ReplicaInfo};
+    use wire::storage::block::Replication;
 
     use super::*;
 

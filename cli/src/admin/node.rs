@@ -22,8 +22,7 @@ use clap::{Args, Subcommand};
 use node::config::Span;
 use tokio::time::Instant;
 use wire::clock::{self, UnixMs};
-use wire::node::{NodeInfo, NodeState, Role};
-use wire::operator::LivenessInfo;
+use wire::cluster::node::{LivenessInfo, NodeInfo, NodeState, Role};
 use wire::scm::{RawSpace, space_shares};
 
 use super::disk::{

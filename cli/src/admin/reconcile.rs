@@ -6,7 +6,9 @@ use admin_api::Refusal;
 use clap::Subcommand;
 use tokio::time::sleep;
 use wire::clock::{self, UnixMs};
-use wire::reconcile::{GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation};
+use wire::storage::reconcile::{
+    GetReconciliation, OrphanHold, ReconciliationStatus, StartReconciliation,
+};
 
 use crate::api::CliContext;
 use crate::show::{ago, count, fields};

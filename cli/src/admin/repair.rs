@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use wire::ids::DatanodeId;
-use wire::operator::{CopyInfo, GetRepair, ListDatanodes, ListPipelines, PipelineInfo, RepairInfo};
+use wire::scm::operator::{
+    CopyInfo, GetRepair, ListDatanodes, ListPipelines, PipelineInfo, RepairInfo,
+};
 
 use crate::api::CliContext;
 use crate::show::{count, fields, replica_count, short, size, table};
@@ -107,8 +109,8 @@ fn percent(copy: &CopyInfo) -> String {
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::block::Replication;
     use wire::ids::{ContainerId, PipelineId};
+    use wire::storage::block::Replication;
 
     use super::*;
 

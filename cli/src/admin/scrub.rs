@@ -13,14 +13,14 @@ use clap::Subcommand;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use wire::clock::{self, UnixMs};
-use wire::operator::{DatanodeInfo, GetRepair, LivenessInfo, OperationalInfo, RepairInfo};
-use wire::reconcile::{GetReconciliation, StartReconciliation};
+use wire::cluster::node::LivenessInfo;
 use wire::scm::DiskReport;
-use wire::scrub::{ScrubPass, StartScrub};
+use wire::scm::operator::{DatanodeInfo, GetRepair, OperationalInfo, RepairInfo};
+use wire::storage::reconcile::{GetReconciliation, StartReconciliation};
+use wire::storage::scrub::{ScrubPass, StartScrub};
 
 use super::disk::name;
-use super::is_transient;
-use super::{CliContext, damage};
+use super::{CliContext, damage, is_transient};
 use crate::output::Exit;
 use crate::show::{ago, count, or_dash, printable, size, table, time};
 
@@ -336,9 +336,9 @@ pub(super) fn summary(datanodes: &[DatanodeInfo]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use admin_api::KeyRef;
-    use wire::block::DatanodeAddress;
-    use wire::operator::DamagedRows;
-    use wire::scrub::{DiskRepairs, ScrubReport};
+    use wire::om::operator::DamagedRows;
+    use wire::storage::block::DatanodeAddress;
+    use wire::storage::scrub::{DiskRepairs, ScrubReport};
 
     use super::*;
 

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use admin_api::{ClusterStatus, GetStatus, Problem, ProblemCode, Severity};
 use clap::Args;
 use console::{Style, Term};
-use wire::node::{NodeInfo, NodeState};
-use wire::operator::{LivenessInfo, OperationalInfo};
+use wire::cluster::node::{LivenessInfo, NodeInfo, NodeState};
+use wire::scm::operator::OperationalInfo;
 
 use super::status_details;
 use crate::connection::ConnectionArgs;

@@ -1,9 +1,10 @@
 //! The internals that `ferrozone status --verbose` adds: Raft groups, containers and background jobs.
 
 use admin_api::{ClusterStatus, OmGroupStatus};
-use wire::domain::FailureDomain;
-use wire::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
-use wire::operator::{LivenessInfo, RebuildProgress};
+use wire::cluster::group::{GroupInfo, MemberRole, ProtectionInfo, ProtectionState};
+use wire::cluster::node::LivenessInfo;
+use wire::scm::operator::RebuildProgress;
+use wire::storage::domain::FailureDomain;
 
 use crate::show::{count, fields, replicas, size, span, time};
 
@@ -203,7 +204,7 @@ fn joined(parts: &[(u64, &str)]) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use uuid::Uuid;
-    use wire::group::{Member, MemberInfo};
+    use wire::cluster::group::{Member, MemberInfo};
 
     use super::*;
 
@@ -241,7 +242,7 @@ pub(super) mod tests {
             ],
             vote: 2,
             protection: ProtectionInfo::default(),
-            recovery: wire::group::RecoveryInfo::default(),
+            recovery: wire::cluster::group::RecoveryInfo::default(),
         }
     }
 

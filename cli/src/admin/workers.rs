@@ -6,7 +6,7 @@ use admin_api::{GetWorkers, Refusal, SetWorkerPaused, WorkerList, WorkerState};
 use clap::Subcommand;
 use tokio::time::{sleep, timeout};
 use wire::clock::{self, UnixMs};
-use wire::worker::{LIFECYCLE_WORKER, REPORT_INTERVAL_MS};
+use wire::cluster::worker::{LIFECYCLE_WORKER, REPORT_INTERVAL_MS};
 
 use super::word;
 use crate::api::CliContext;

@@ -29,7 +29,7 @@ use s3_client::S3Client;
 use serde_json::{Map, Value, json};
 use wire::names::BucketName;
 use wire::om::TargetKind;
-use wire::operator::{NamespaceBucket, Quota};
+use wire::om::operator::{NamespaceBucket, Quota};
 
 use crate::address::{BucketPath, S3Address, parse_bucket};
 use crate::admin::target::arn_of;

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use admin_api::{CreateBucket, DeleteBucket, GetAccount, GetBucket, ListAccounts, silent_group_of};
 use clap::{Args, Subcommand};
 use wire::names::BucketName;
+use wire::om::operator::{NamespaceBucket, Quota};
 use wire::om::{UserId, account_id};
-use wire::operator::{NamespaceBucket, Quota};
 
 use crate::address::{BucketPath, parse_volume, s3_volume};
 use crate::api::{CliContext, buckets_in};

@@ -11,8 +11,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use http_client::Endpoint;
-use wire::domain::NodeUrls;
-use wire::node::{NodeInfo, NodeState};
+use wire::cluster::node::{NodeInfo, NodeState};
+use wire::storage::domain::NodeUrls;
 
 use super::files::is_this_machine;
 use super::profile::Profile;

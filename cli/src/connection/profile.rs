@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use anyhow::Context;
 use node::files::{read_json, write_json};
 use serde::{Deserialize, Serialize};
-use wire::domain::NodeUrls;
-use wire::join::Fingerprint;
+use wire::cluster::join::Fingerprint;
 use wire::om::Secret;
+use wire::storage::domain::NodeUrls;
 
 use super::variables::{path_variable, user_directory, variable};
 use crate::output::usage;

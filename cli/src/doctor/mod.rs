@@ -19,8 +19,8 @@ use std::process::ExitCode;
 use admin_api::{GetBottlenecks, GetStatus, Severity};
 use clap::Args;
 use serde::Serialize;
+use wire::cluster::node::NodeState;
 use wire::host::HostPort;
-use wire::node::NodeState;
 
 use crate::connection::{ConnectionArgs, Server};
 use crate::output::{Exit, print_result};

@@ -18,11 +18,11 @@ use serde::Deserialize;
 use toml::{Table, Value};
 use wire::clock::UnixMs;
 use wire::names::BucketName;
+use wire::om::operator::Quota;
 use wire::om::{
     AccountQuota, Entity, EntityKind, KEYS_PER_USER_MAX, PolicyRef, PolicyVersion,
     SESSION_DEFAULT_S, Secret, built_in_policy, provider_name,
 };
-use wire::operator::Quota;
 
 use super::setting::{OBJECT_LOCK, POLICY, REPLICATION, SETTINGS, VERSIONING, policy_text};
 use crate::admin::target::TargetArgs;

@@ -18,8 +18,8 @@ use serde::Serialize;
 use toml::Value;
 use wire::clock;
 use wire::names::BucketName;
+use wire::om::operator::{HiddenUsage, NamespaceBucket, Quota};
 use wire::om::{Account, Edit, Entity, EntityKind, Secret, TargetInfo, account_id};
-use wire::operator::{HiddenUsage, NamespaceBucket, Quota};
 
 use super::entity;
 use super::export::quota_line;

@@ -11,11 +11,11 @@ use futures_util::future::join_all;
 use s3_client::S3Client;
 use toml::Value;
 use wire::names::BucketName;
+use wire::om::operator::{NamespaceBucket, Quota};
 use wire::om::{
     AccessKeyInfo, Account, AccountQuota, ChangeTarget, Edit, Entity, EntityKind, PolicyDialect,
     PolicyDocument, TargetAction, TargetInfo,
 };
-use wire::operator::{NamespaceBucket, Quota};
 
 use super::file::{BucketSettings, SECTIONS};
 use super::is_denied;

@@ -25,11 +25,9 @@ use scm::{Scm, ScmConfig};
 use store::{StoreError, Table, WriteBatch};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
-use wire::block::{DatanodeAddress, Replication};
-use wire::erasure::{CodeChoice, GetCoding, SetCoding};
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::message_pack::{decode, encode};
-use wire::operator::{
+use wire::scm::operator::{
     DatanodeChange, GetRepair, GetScmOverview, ListDatanodes, OperationalInfo, SetDatanode,
 };
 use wire::scm::{
@@ -37,6 +35,8 @@ use wire::scm::{
     GrantLease, Heartbeat, LiveBlockList, LogDeletions, RegisterDatanode, ReplicaCondition,
     ReplicaReport, SyncLeases,
 };
+use wire::storage::block::{DatanodeAddress, Replication};
+use wire::storage::erasure::{CodeChoice, GetCoding, SetCoding};
 use xtask::workspace::Workspace;
 
 use crate::load::cost::cpu_ms;
@@ -435,7 +435,8 @@ impl PlayedCluster {
                 },
             )
             .await?;
-            call_scm(scm, wire::operator::CloseContainer { container: lease.container }).await?;
+            call_scm(scm, wire::scm::operator::CloseContainer { container: lease.container })
+                .await?;
             Ok(())
         })
         .await?;

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use wire::checksum::Etag;
 use wire::ids::OmGroupId;
+use wire::object::checksum::Etag;
 use wire::om::VersionName;
 
 /// An operation's number in its run.

@@ -14,9 +14,9 @@ use http::{HeaderMap, HeaderValue, Method};
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use s3_client::{Error, ListRequest, Payload, S3Client, VersionEntry};
-use wire::checksum::Etag;
+use wire::object::checksum::Etag;
+use wire::object::version_id::VersionIdKey;
 use wire::om::VersionName;
-use wire::version_id::VersionIdKey;
 
 use crate::history::{
     BUCKET_KEYS, Condition, History, KeyIndex, ListingPage, LockChange, OpId, OpRequest,

@@ -8,9 +8,9 @@ use consensus::{Entry, GroupConfig, RecoveryPlan, RecoveryPlanner, Restoration, 
 use crc::crc32c;
 use store::{StoreError, Table, WriteBatch};
 use uuid::Uuid;
+use wire::cluster::recovery::Era;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::message_pack::encode;
-use wire::recovery::Era;
-use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::input::{SEPARATOR, damage, disk, file, length, replace, sections, split, with_crc};

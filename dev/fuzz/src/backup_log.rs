@@ -6,8 +6,8 @@
 use anyhow::{Result, ensure};
 use crc::crc32c;
 use uuid::Uuid;
+use wire::cluster::recovery::{Era, LogCursor, LoggedEntry, Position};
 use wire::message_pack::encode;
-use wire::recovery::{Era, LogCursor, LoggedEntry, Position};
 
 use crate::backup;
 use crate::input::{SEPARATOR, damage, disk, file, length, sections};

@@ -14,9 +14,9 @@ use datanode::format::extent::{
 use datanode::format::layout::{LAYOUT_CURRENT, layout};
 use datanode::format::recovery::scan;
 use uuid::Uuid;
-use wire::block::Replication;
-use wire::chunk::{BlockDigest, chunk_crc};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId};
+use wire::storage::block::Replication;
+use wire::storage::chunk::{BlockDigest, chunk_crc};
 
 use crate::input::{SEPARATOR, damage, disk, file, put, resized, sections, split};
 

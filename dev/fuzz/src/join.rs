@@ -7,8 +7,8 @@
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use node::join::parse_address;
+use wire::cluster::join::{Fingerprint, JoinToken, TokenClaim};
 use wire::cluster_key::body_digest;
-use wire::join::{Fingerprint, JoinToken, TokenClaim};
 use wire::message_pack::encode;
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use serde_bytes::ByteArray;
 use uuid::Uuid;
+use wire::cluster::upgrade::ProgramVersion;
 use wire::message_pack::encode;
-use wire::upgrade::ProgramVersion;
 
 use crate::input::{SEPARATOR, damage, split};
 

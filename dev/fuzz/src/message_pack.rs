@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use wire::message_pack::{decode, encode};
 use wire::names::BucketName;
 use wire::om::{Authority, GetBucket, OmRequest};
-use wire::reconcile::GetReconciliation;
+use wire::storage::reconcile::GetReconciliation;
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let name = BucketName::new("photos").expect("it is a valid name");

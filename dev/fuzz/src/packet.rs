@@ -8,8 +8,8 @@
 use anyhow::{Result, ensure};
 use consensus::{is_packet, receiver_of_batch, receiver_of_snapshot};
 use uuid::Uuid;
+use wire::cluster::recovery::Position;
 use wire::message_pack::encode;
-use wire::recovery::Position;
 
 use crate::input::{SEPARATOR, damage, length, sections, with_crc};
 

@@ -1,11 +1,11 @@
-//! The header and the pages of a redb file, as `platform::pages` checks them.
+//! The header and the pages of a redb file, as `platform::database::pages` checks them.
 //!
 //! The sections of an input are damage, the header, and three pages. Every pointer is set to the
 //! next page and its checksum. So page numbers are not fuzzed: the reader trusts those under a
 //! right checksum, and allocates memory by them.
 
 use anyhow::{Context, Result, ensure};
-use platform::pages::{Commit, PageChecks, ReadFrom};
+use platform::database::pages::{Commit, PageChecks, ReadFrom};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::input::{SEPARATOR, damage, disk, file, put, resized, split, u32_at};

@@ -7,8 +7,8 @@
 
 use anyhow::{Result, ensure};
 use crc::crc32c;
-use wire::block::Replication;
 use wire::message_pack::encode;
+use wire::storage::block::Replication;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::input::{SEPARATOR, damage, disk, file, put, resized, sections, words};

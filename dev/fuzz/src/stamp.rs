@@ -6,8 +6,8 @@
 
 use anyhow::{Context, Result};
 use node::disks::newest_stamp_page;
+use wire::cluster::recovery::{GroupStamp, Stamp};
 use wire::message_pack::encode;
-use wire::recovery::{GroupStamp, Stamp};
 
 use crate::input::{SEPARATOR, damage, resized, split};
 

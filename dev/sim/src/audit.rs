@@ -38,11 +38,11 @@ use checker::{Condition, OpRequest, OpResponse, ReadVersions, RequestOptions};
 use client::service::{call_om, call_scm};
 use client::stripe::Stripe;
 use tokio::time::{Instant, sleep};
-use wire::group::MemberRole;
+use wire::cluster::group::MemberRole;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::om::{EndSession, ListOmGroups};
-use wire::operator::{ContainerDetails, ContainerHealth, ListDatanodes, ReplicaInfo};
 use wire::scm::ContainerState;
+use wire::scm::operator::{ContainerDetails, ContainerHealth, ListDatanodes, ReplicaInfo};
 
 use crate::inspect::{OwnedBlocks, containers, owned, stored_id, valid};
 use crate::rot;
@@ -196,7 +196,7 @@ pub(crate) async fn converged(run: Rc<Run>) -> Result<(), String> {
     for group in shape.raft_groups() {
         let (name, wanted) = (group.name(), voters_wanted(&run, group).await?);
         let (_, leader) = registry.leader(group).await.ok_or(format!("{name} has no leader"))?;
-        let members = |info: &wire::group::GroupInfo| -> Vec<_> {
+        let members = |info: &wire::cluster::group::GroupInfo| -> Vec<_> {
             info.members.iter().map(|known| (known.member.raft_id, known.role)).collect()
         };
         let mut voters = registry.replicas(group).await;

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use wire::block::{BlockEntry, BlockToken};
-use wire::erasure::Shard;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
+use wire::storage::block::{BlockEntry, BlockToken};
+use wire::storage::erasure::Shard;
 
 use crate::shape::DiskSlot;
 

@@ -25,16 +25,18 @@ use parking_lot::Mutex;
 use platform::task::Spawner;
 use scm::ScmConfig;
 use tokio::time::{Instant, sleep};
-use wire::block::DatanodeAddress;
-use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
-use wire::health::{DiskFigures, ProbedDisks};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BlockId, OmGroupId, SessionId};
 use wire::names::KeyName;
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{DatanodeAction, DatanodeCommand, ScmReply, ScmRequest};
 use wire::status::Failure;
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::DatanodeAddress;
+use wire::storage::chunk::ChunkRun;
+use wire::storage::datanode::{
+    BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock,
+};
+use wire::storage::health::{DiskFigures, ProbedDisks};
 
 use crate::coding_log::CodingLog;
 use crate::registry::{Registry, Replica, ReplicaService};

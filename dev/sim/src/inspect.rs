@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client::service::{call_om, call_scm};
 use wire::ids::{ContainerId, LocalId};
-use wire::operator::{ContainerDetails, ListContainerKeys, ListContainers, PAGE_MAX, ReplicaInfo};
+use wire::limits::PAGE_MAX;
+use wire::om::operator::ListContainerKeys;
+use wire::scm::operator::{ContainerDetails, ListContainers, ReplicaInfo};
 
 use crate::run::Run;
 

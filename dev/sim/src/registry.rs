@@ -15,10 +15,9 @@ use datanode::Datanode;
 use parking_lot::Mutex;
 use platform::task::Spawner;
 use tokio::time::timeout;
-use wire::group::GroupInfo;
+use wire::cluster::group::{GetGroup, GroupInfo};
 use wire::ids::{DatanodeId, OmGroupId};
 use wire::om::{OmCall, OmReply, OmRequest, Route};
-use wire::operator::GetGroup;
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 

@@ -27,12 +27,12 @@ use platform::simulated::SimulatedDisk;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
-use wire::block::Replication;
-use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::limits::CHUNK_BYTES;
-use wire::operator::{ContainerDetails, ListDatanodes, OperationalInfo, ReplicaInfo};
 use wire::scm::ContainerState;
+use wire::scm::operator::{ContainerDetails, ListDatanodes, OperationalInfo, ReplicaInfo};
+use wire::storage::block::Replication;
+use wire::storage::erasure::ErasureCode;
 
 use crate::cluster::CrashKind;
 use crate::inspect::{containers, owned, stored_id, valid};

@@ -1,6 +1,6 @@
 //! The server with one more feature level. Tests of upgrades take it for the next release.
 
 fn main() -> std::process::ExitCode {
-    wire::upgrade::FeatureLevel::add_test_level();
+    wire::cluster::upgrade::FeatureLevel::add_test_level();
     ferrozone::main()
 }

@@ -10,8 +10,8 @@ use client::service::CallError;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 use wire::names::{BucketName, S3_VOLUME};
+use wire::om::operator::{ListNamespaceBuckets, NamespaceBucket};
 use wire::om::{Authority, BucketInfo, GetBucket, Rejection};
-use wire::operator::{ListNamespaceBuckets, NamespaceBucket};
 
 use crate::access::gateway::Gateway;
 use crate::access::lookups::SharedLookups;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::service::CallError;
 use wire::ids::BucketId;
-use wire::lifecycle::{Lifecycle, Rule};
+use wire::object::lifecycle::{Lifecycle, Rule};
 pub(crate) use wire::om::ENCRYPTION;
 use wire::om::{Authority, BucketInfo, ConfigKind, GetBucketConfig, LIFECYCLE};
 

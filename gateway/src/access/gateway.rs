@@ -14,7 +14,7 @@ use delivery::minio::EventOrigin;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use wire::gateway::ClusterSpace;
-use wire::load::{RequestSamples, SAMPLE_INTERVAL, SAMPLES};
+use wire::monitoring::load::{RequestSamples, SAMPLE_INTERVAL, SAMPLES};
 
 use crate::access::authentication::SigningKeyCache;
 use crate::access::bucket_cache::BucketCache;

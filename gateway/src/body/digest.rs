@@ -5,7 +5,7 @@
 
 use auth::Sha256;
 use crc::{CrcAlgorithm, Digest as Crc};
-use wire::checksum::{Checksum, ChecksumAlgorithm, Hasher};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 
 /// The digests to compute in addition to CRC64NVME.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,7 +1,7 @@
 //! Encrypts the bytes of objects on their way to datanodes, and decrypts them on their way back
 //! (AES-256-GCM).
 //!
-//! `wire::segments` says how the bytes are laid out. The nonce of a segment has 8 random bytes,
+//! `wire::om::segments` says how the bytes are laid out. The nonce of a segment has 8 random bytes,
 //! which are the same for all segments of a body, and the number of the segment. So two bodies can
 //! have the same data key, and segments that were moved, left out or taken from another body are
 //! noticed.
@@ -16,8 +16,8 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde_bytes::ByteBuf;
+use wire::om::segments::{NONCE_BYTES, PLAIN_BYTES, Segment, Segments, stored_bytes};
 use wire::om::{DataKey, PartRun};
-use wire::segments::{NONCE_BYTES, PLAIN_BYTES, Segment, Segments, stored_bytes};
 use wire::status::{Failure, Status};
 
 /// Length in bytes of the random part of a nonce.
@@ -97,7 +97,7 @@ pub(super) struct Decryptor {
 
 impl Decryptor {
     /// Begins to decrypt the bytes `wanted` of an object. It must be given the bytes of
-    /// `wire::segments::stored_range`.
+    /// `wire::om::segments::stored_range`.
     pub(super) fn new(key: &DataKey, size: u64, parts: Vec<PartRun>, wanted: Range<u64>) -> Self {
         let segments = Segments::new(size, &parts, wanted.start).peekable();
         Self {
@@ -195,7 +195,7 @@ impl Decryptor {
 #[cfg(test)]
 mod tests {
     use wire::limits::CHUNK_BYTES;
-    use wire::segments::stored_range;
+    use wire::om::segments::stored_range;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::key_reader::{KeyCursor, PIECES_BYTES, READ_AHEAD_BYTES};
+use wire::om::segments::stored_range;
 use wire::om::{BucketRef, DataKey, KeyFound, LayoutPage};
-use wire::segments::stored_range;
 use wire::status::Failure;
 
 use crate::access::request::RequestContext;

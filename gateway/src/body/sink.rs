@@ -29,12 +29,12 @@ use client::key_writer::{Block, BodyTarget, KeySink, WrittenBlocks};
 use futures_util::future::{Either, select};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
-use wire::block::Replication;
-use wire::chunk::ChunkRun;
-use wire::erasure::ErasureCode;
 use wire::limits::CHUNK_BYTES;
 use wire::om::DataKey;
-use wire::segments::PLAIN_BYTES;
+use wire::om::segments::PLAIN_BYTES;
+use wire::storage::block::Replication;
+use wire::storage::chunk::ChunkRun;
+use wire::storage::erasure::ErasureCode;
 
 use crate::access::gateway::Gateway;
 use crate::body::encryption::Encryptor;

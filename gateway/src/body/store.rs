@@ -24,13 +24,13 @@ use client::key_writer::{BodyTarget, WrittenBlocks};
 use futures_util::future::try_join;
 use http::header::EXPECT;
 use md5_lanes::Md5;
-use wire::block::Replication;
-use wire::checksum::{Checksum, ChecksumAlgorithm};
-use wire::chunk::ChunkRun;
 use wire::ids::WriteId;
 use wire::limits::PUT_BYTES_MAX;
 use wire::names::KeyName;
+use wire::object::checksum::{Checksum, ChecksumAlgorithm};
 use wire::om::{CheckQuota, DataKey};
+use wire::storage::block::Replication;
+use wire::storage::chunk::ChunkRun;
 
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;

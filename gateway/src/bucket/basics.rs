@@ -9,11 +9,11 @@ use http::{HeaderName, StatusCode};
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
 use wire::names::BucketName;
+use wire::object::version_id::VersionIdKey;
 use wire::om::{
     Authority, ConfigKind, CreateBucket, DeleteBucket, GetBucket, HAS_SNAPSHOTS, NewBucketOptions,
     Rejection, UserId,
 };
-use wire::version_id::VersionIdKey;
 
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};

@@ -25,7 +25,7 @@ use auth::SignatureScheme;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Method};
 use percent_encoding::{AsciiSet, percent_encode};
-use wire::checksum::{Checksum, ChecksumAlgorithm};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm};
 
 use crate::access::request::RequestContext;
 use crate::config::GatewayConfig;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use http::StatusCode;
-use wire::operator::{LivenessInfo, OperationalInfo};
+use wire::cluster::node::LivenessInfo;
+use wire::scm::operator::OperationalInfo;
 
 use crate::access::request::RequestContext;
 use crate::protocol::error::S3Error;

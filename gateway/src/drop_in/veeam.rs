@@ -8,11 +8,12 @@ use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE};
 use md5::{Digest, Md5};
-use wire::block::Replication;
-use wire::checksum::Etag;
-use wire::erasure::GetWriteCoding;
-use wire::operator::{LivenessInfo, OperationalInfo};
+use wire::cluster::node::LivenessInfo;
+use wire::object::checksum::Etag;
+use wire::scm::operator::OperationalInfo;
 use wire::scm::space_shares;
+use wire::storage::block::Replication;
+use wire::storage::erasure::GetWriteCoding;
 
 use crate::access::request::RequestContext;
 use crate::config::MinioMode;

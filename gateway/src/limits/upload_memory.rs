@@ -23,7 +23,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use wire::health::PROGRESS_TIMEOUT;
+use wire::storage::health::PROGRESS_TIMEOUT;
 
 use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::occupancy::Occupancy;

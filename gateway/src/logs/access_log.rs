@@ -26,9 +26,9 @@ use platform::disk;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::Instant;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+use wire::cluster::worker::ACCESS_LOG_WORKER;
 use wire::gateway::AnsweredRequest;
 use wire::status::{Failure, Status};
-use wire::worker::ACCESS_LOG_WORKER;
 
 /// Maximum number of lines that wait for the disk. A line has 400 bytes, and with a long key up to
 /// 2 KiB.

@@ -264,9 +264,9 @@ impl BucketLogs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wire::block::Replication;
     use wire::names::BucketName;
     use wire::om::{UserId, UserInfo};
+    use wire::storage::block::Replication;
 
     fn bucket(id: u64, owner: &str) -> Arc<LogSource> {
         let owner =

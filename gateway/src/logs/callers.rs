@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use auth::UserIdentity;
 use wire::clock::UnixMs;
-use wire::load::{Caller, Callers, Traffic, keep_heaviest};
+use wire::monitoring::load::{Caller, Callers, Traffic, keep_heaviest};
 
 /// The length of a period in milliseconds, and the number of periods with the current one.
 const PERIOD_MS: u64 = 10_000;

@@ -11,13 +11,13 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use wire::block::Replication;
-use wire::checksum::{Checksum, ChecksumKind, Etag};
 use wire::clock::UnixMs;
+use wire::object::checksum::{Checksum, ChecksumKind, Etag};
 use wire::om::{
     BucketInfo, CommitKey, Encryption, KeyAttributes, KeyCommitted, KeySettings, StorageClass,
     VersionName,
 };
+use wire::storage::block::Replication;
 
 use crate::access::acl::NewObjectAccess;
 use crate::access::permission::{AttemptError, AuthorizedBucket};

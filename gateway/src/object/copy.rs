@@ -14,13 +14,13 @@ use std::sync::Arc;
 use auth::Action;
 use client::service::CallError;
 use http::{HeaderMap, HeaderName};
-use wire::block::Replication;
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::limits::PUT_BYTES_MAX;
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::om::{
     BucketRef, CopyKey, CopyOptions, DataKey, Encryption, KeyAttributes, KeyFound, KeyInfo,
     KeySettings, LookupKey, Rejection, Retention, StorageClass, VersionName,
 };
+use wire::storage::block::Replication;
 
 use crate::access::permission::{AccessResource, Attempt, AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};

@@ -26,7 +26,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use wire::limits::CHUNK_BYTES;
-use wire::segments::stored_bytes;
+use wire::om::segments::stored_bytes;
 use wire::status::{Failure, Status};
 
 use crate::access::gateway::Gateway;

@@ -2,8 +2,8 @@
 
 use http::HeaderName;
 use wire::clock::UnixMs;
-use wire::lifecycle::{Day, LifecycleSubject};
 use wire::names::KeyName;
+use wire::object::lifecycle::{Day, LifecycleSubject};
 use wire::om::BucketInfo;
 
 use crate::access::gateway::Gateway;

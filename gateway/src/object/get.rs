@@ -16,9 +16,9 @@ use http::header::{
     CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, EXPIRES, HeaderName, HeaderValue, RANGE,
 };
 use http::{HeaderMap, StatusCode};
-use wire::checksum::{Checksum, ChecksumAlgorithm};
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::names::KeyName;
+use wire::object::checksum::{Checksum, ChecksumAlgorithm};
 use wire::om::{
     KeyFound, KeyInfo, KeySettings, ListItem, ListKeys, LookupKey, PartRun, Rejection,
     ReplicationStatus, StorageClass,

@@ -6,9 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use http::StatusCode;
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::WriteId;
 use wire::limits::PUT_BYTES_MAX;
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::om::{CommitPart, GetUpload, UploadInfo};
 
 use crate::access::permission::AuthorizedBucket;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use client::service::CallError;
 use http::{HeaderMap, HeaderName, StatusCode};
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::VersionId;
 use wire::limits::{PARTS_MAX, PUT_BYTES_MAX};
 use wire::names::KeyName;
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::om::{
     AbortUpload, COPY_HEADER, CompleteUpload, CompletedPart, CreateUpload, KeySettings, LIFECYCLE,
     LookupKey, Rejection, UploadOptions,

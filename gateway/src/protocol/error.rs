@@ -625,7 +625,7 @@ impl From<CallError> for S3Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wire::checksum::Etag;
+    use wire::object::checksum::Etag;
     use wire::om::UserId;
 
     #[test]

@@ -22,8 +22,8 @@ use http::{HeaderMap, Method, StatusCode};
 use http_body::{Frame, SizeHint};
 use httpdate::HttpDate;
 use smallvec::SmallVec;
-use wire::checksum::Etag;
 use wire::clock::UnixMs;
+use wire::object::checksum::Etag;
 use wire::status::{Failure, Status};
 
 use crate::protocol::error::S3Error;

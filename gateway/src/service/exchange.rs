@@ -12,7 +12,7 @@ use client::http::ClientOrigin;
 use http::{Extensions, Method, Uri};
 use parking_lot::{Mutex, MutexGuard};
 use wire::clock::UnixMs;
-use wire::load::Traffic;
+use wire::monitoring::load::Traffic;
 
 use crate::access::gateway::Gateway;
 use crate::access::request::{ConnectionInfo, RequestContext};

@@ -2,8 +2,8 @@
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use wire::block::Replication;
 use wire::limits::BUCKET_CACHE_TTL;
+use wire::storage::block::Replication;
 
 use crate::config::GatewayConfig;
 use crate::limits::payer::Payer;

@@ -32,13 +32,13 @@ use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::{sleep, timeout};
-use wire::block::{BlockToken, ContainerLocation, ReplicaLocation};
-use wire::chunk::{BlockDigest, ChunkRun};
-use wire::datanode::ReadBlock;
-use wire::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
 use wire::ids::{BlockId, LocalId};
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockToken, ContainerLocation, ReplicaLocation};
+use wire::storage::chunk::{BlockDigest, ChunkRun};
+use wire::storage::datanode::ReadBlock;
+use wire::storage::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
 
 use crate::load::LoadGuard;
 use crate::metrics;

@@ -29,13 +29,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, stream};
 use tokio::time::{Instant, sleep_until};
-use wire::block::{BlockEntry, DatanodeAddress, Replication};
-use wire::chunk::{BlockDigest, ChunkRun};
-use wire::datanode::{BlockReceipt, WriteBlock};
-use wire::erasure::{ErasureCode, Shard};
-use wire::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, DatanodeAddress, Replication};
+use wire::storage::chunk::{BlockDigest, ChunkRun};
+use wire::storage::datanode::{BlockReceipt, WriteBlock};
+use wire::storage::erasure::{ErasureCode, Shard};
+use wire::storage::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
 
 use crate::health::HealthMonitor;
 use crate::loans::{LentBlock, Loans};

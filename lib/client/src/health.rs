@@ -11,7 +11,7 @@
 //! a reason to write fewer replicas. When a pause of the network ends, its nodes answer one after the
 //! other, so the first answer gives the others that second anew.
 //!
-//! Not here: the verdict (`wire::health`), what callers do about it (`block_write`, `loans`,
+//! Not here: the verdict (`wire::storage::health`), what callers do about it (`block_write`, `loans`,
 //! `block_reader`).
 
 use std::collections::BTreeMap;
@@ -25,11 +25,13 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use platform::task::Spawner;
 use tokio::time::{Instant, sleep, timeout};
-use wire::block::DatanodeAddress;
-use wire::health::{DiskFigures, Health, PROBE_INTERVAL, ProbedDisks, STALL_TIMEOUT, judge};
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
 use wire::status::{Failure, Status};
+use wire::storage::block::DatanodeAddress;
+use wire::storage::health::{
+    DiskFigures, Health, PROBE_INTERVAL, ProbedDisks, STALL_TIMEOUT, judge,
+};
 
 use crate::service::DatanodeDirectory;
 

@@ -37,16 +37,16 @@ use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use platform::task::{self, AbortOnDropHandle};
 use smallvec::SmallVec;
-use wire::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
 use wire::clock;
-use wire::datanode::READ_AHEAD_BYTES_MAX;
-use wire::health::PROGRESS_TIMEOUT;
 use wire::ids::{ContainerId, WriteId};
 use wire::limits::{CHUNK_BYTES, CLOCK_SKEW_MS};
 use wire::om::{
     BucketRef, GetLayout, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, RefreshLocations, RenewTokens,
 };
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, BlockToken, ContainerLocation, ReplicaLocation};
+use wire::storage::datanode::READ_AHEAD_BYTES_MAX;
+use wire::storage::health::PROGRESS_TIMEOUT;
 
 use crate::block_reader::{BlockReader, BlockSources, ReadOptions, recoverability};
 use crate::error::failure_of;

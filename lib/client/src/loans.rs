@@ -25,13 +25,13 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use wire::block::{BlockToken, Pipeline, Replication};
 use wire::clock;
-use wire::health::STALL_TIMEOUT;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, SessionId};
 use wire::limits::{LOAN_IDS_MAX, LOAN_USE_MS};
 use wire::om::{Loan, TakeLoan};
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockToken, Pipeline, Replication};
+use wire::storage::health::STALL_TIMEOUT;
 
 use crate::error::failure_of;
 use crate::health::HealthMonitor;

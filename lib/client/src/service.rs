@@ -5,7 +5,7 @@
 //! the difference. So an all-in-one process is a cluster with one node, whose calls just do not use
 //! HTTP.
 //!
-//! Not here: what the calls mean (see `wire::om`, `wire::scm`, `wire::datanode`, `wire::gateway`).
+//! Not here: what the calls mean (see `wire::om`, `wire::scm`, `wire::storage::datanode`, `wire::gateway`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
@@ -14,17 +14,17 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::{FutureExt, Stream};
 use parking_lot::RwLock;
-use wire::block::DatanodeAddress;
-use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::cluster::recovery::{NodeCall, NodeReply, NodeRequest};
 use wire::gateway::{GatewayCall, GatewayReply, GatewayRequest};
-use wire::health::ProbedDisks;
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
 use wire::om::{OmCall, OmReply, OmRequest, Rejection};
-use wire::recovery::{NodeCall, NodeReply, NodeRequest};
 use wire::scm::{ScmCall, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::storage::block::DatanodeAddress;
+use wire::storage::chunk::ChunkRun;
+use wire::storage::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
+use wire::storage::health::ProbedDisks;
 
 use crate::health::HealthMonitor;
 use crate::load::DatanodeLoads;

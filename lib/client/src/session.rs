@@ -29,7 +29,6 @@ use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::time::{sleep, timeout};
-use wire::health::STALL_TIMEOUT;
 use wire::host::HostPort;
 use wire::ids::{BlockId, OmGroupId, SessionId, WriteId};
 use wire::limits::LOAN_IDS_MAX;
@@ -38,6 +37,7 @@ use wire::om::{
     RenewSession, Route, WriteContext,
 };
 use wire::status::{Failure, Status};
+use wire::storage::health::STALL_TIMEOUT;
 
 use crate::service::{CallError, OmService, call_om, wrong_reply};
 

@@ -21,10 +21,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
-use wire::erasure::ErasureCode;
 use wire::ids::{BlockId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
+use wire::storage::chunk::{BlockDigest, ChunkRun, chunk_count};
+use wire::storage::erasure::ErasureCode;
 
 /// Size of a descriptor without its CRCs, in bytes.
 const DESCRIPTOR_END_BYTES: u64 = 16;

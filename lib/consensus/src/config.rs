@@ -10,8 +10,8 @@ use platform::disk::DiskIo;
 use platform::worker::Workers;
 use store::ReplicaIdentity;
 use uuid::Uuid;
-use wire::group::Member;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::group::Member;
+use wire::cluster::upgrade::FeatureLevel;
 
 use crate::error::OpenError;
 use crate::log::SMALL_SEGMENT_BYTES;

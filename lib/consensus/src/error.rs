@@ -6,8 +6,8 @@
 use std::path::PathBuf;
 
 use store::{ADVICE, STATE, SnapshotError, StateFileError, StoreError, UPGRADE_ADVICE, hex_of};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 /// The log could not be opened or written.
 #[derive(Debug, thiserror::Error)]

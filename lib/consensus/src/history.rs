@@ -14,7 +14,7 @@
 pub(crate) use crate::entry::leader_id::{encode, leader_of};
 use raft::eraftpb::Entry;
 use store::{Rows, StoreError, Table, WriteBatch};
-use wire::recovery::{Era, Position};
+use wire::cluster::recovery::{Era, Position};
 
 /// How a position relates to a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use store::{ReadView, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::upgrade::FeatureLevel;
 
 /// One committed command.
 #[derive(Debug, Clone, Copy)]

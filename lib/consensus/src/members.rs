@@ -17,7 +17,7 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, E
 use serde::{Deserialize, Serialize};
 use store::MemberRoles;
 use uuid::Uuid;
-use wire::group::Member;
+use wire::cluster::group::Member;
 use wire::message_pack;
 
 use crate::log::storage::LogStore;

@@ -16,10 +16,10 @@ use std::pin::Pin;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::Stream;
-use wire::group::Member;
+use wire::cluster::group::Member;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::host::HostPort;
 use wire::status::Failure;
-use wire::upgrade::FeatureLevel;
 
 /// Pieces of a snapshot, in order. A stream that breaks off ends with an error, or lacks its last
 /// piece.

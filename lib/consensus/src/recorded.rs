@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::MemoryStore;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::message_pack;
-use wire::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::machine::{Entry, StateMachine};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use platform::disk::DiskIo;
-use wire::group::Member;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::group::Member;
+use wire::cluster::upgrade::FeatureLevel;
 
 use crate::config::GroupConfig;
 use crate::peer::PeerTransport;

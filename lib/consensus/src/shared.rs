@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
+use platform::database::scan::ScanShare;
 use platform::disk::DiskIo;
-use platform::scan::ScanShare;
 use platform::{task, watch};
 use raft::eraftpb::Message;
 use store::{
@@ -17,8 +17,8 @@ use store::{
 use tokio::sync::oneshot;
 use uuid::Uuid;
 use wire::clock::steady_ns;
-use wire::group::{Member, MemberInfo, MembershipChange};
-use wire::recovery::{GroupReply, LogCursor, Position};
+use wire::cluster::group::{Member, MemberInfo, MembershipChange};
+use wire::cluster::recovery::{GroupReply, LogCursor, Position};
 use wire::status::Failure;
 
 use crate::backup::placement::BackupRegistry;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use wire::recovery::{NamedPosition, Position};
+use wire::cluster::recovery::{NamedPosition, Position};
 
 /// The stamps of one group that a node knows. All of its replicas share them.
 #[derive(Debug, Default)]

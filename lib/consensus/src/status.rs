@@ -1,7 +1,7 @@
 //! What a group reports to its callers: its progress, and who leads.
 
-use wire::recovery::Position;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::recovery::Position;
+use wire::cluster::upgrade::FeatureLevel;
 
 /// The state of a group, as one replica sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
-use wire::join::Fingerprint;
+use wire::cluster::join::Fingerprint;
 
 use crate::{ClientTls, WallClock};
 

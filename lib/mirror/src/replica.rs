@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use jiff::Timestamp;
 use quick_cache::sync::Cache;
 use s3_client::{Element, VersionEntry};
-use wire::lifecycle::{Day, NoncurrentExpiration};
+use wire::object::lifecycle::{Day, NoncurrentExpiration};
 use wire::om::{Change, EventType, REPLICA_HEADER, ReplicationRule};
 
 use crate::Location;

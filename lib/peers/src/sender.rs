@@ -20,11 +20,11 @@ use platform::task::Spawner;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
-use wire::chunk::ChunkRun;
-use wire::group::Member;
+use wire::cluster::group::Member;
 use wire::host::HostPort;
 use wire::limits::CHUNK_RUN_BYTES_MAX;
 use wire::status::Failure;
+use wire::storage::chunk::ChunkRun;
 
 use crate::{BATCH_BYTES_MAX, metrics};
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use rustix::fs::makedev;
-use wire::domain::Drive;
+use wire::storage::domain::Drive;
 
 use crate::machine::Machine;
 use crate::system::{device_entry, device_numbers, kernel_text};

@@ -36,6 +36,7 @@ pub mod abort;
 pub mod actor;
 mod allocator;
 pub mod bulkhead;
+pub mod database;
 pub mod disk;
 pub mod disk_time;
 pub mod drive;
@@ -47,9 +48,6 @@ pub mod machine;
 pub mod memory;
 pub mod net;
 pub mod open_files;
-pub mod pages;
-pub mod read_ahead;
-pub mod scan;
 mod scope;
 #[cfg(feature = "simulation")]
 pub mod simulated;

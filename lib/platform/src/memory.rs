@@ -50,7 +50,7 @@ pub fn limit_bytes() -> u64 {
     if is_simulated() {
         return u64::MAX;
     }
-    Some(*crate::read_ahead::MEMORY).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+    Some(*crate::database::read_ahead::MEMORY).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use wire::clock::steady_ns;
-use wire::domain::Drive;
-use wire::load::NodeLoad;
+use wire::monitoring::load::NodeLoad;
+use wire::storage::domain::Drive;
 
 use crate::machine::Machine;
 use crate::system::{ProcessUsage, kernel_text};

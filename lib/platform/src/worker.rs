@@ -25,8 +25,8 @@ use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout_at};
+use wire::cluster::worker::{WorkerActivity, WorkerStatus};
 use wire::status::{Failure, Status};
-use wire::worker::{WorkerActivity, WorkerStatus};
 
 use crate::task::{self, JoinHandle};
 use crate::timer_grid::TimerGrid;

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use crc::Digest;
 use http::HeaderMap;
-use wire::checksum::ChecksumAlgorithm;
+use wire::object::checksum::ChecksumAlgorithm;
 
 /// Takes bytes in order, and then says whether they are the content of an object.
 pub struct ContentCheck {

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use platform::database::pages::DamagedPage;
 use platform::disk::DiskIo;
-use platform::pages::DamagedPage;
 use wire::status::Status;
 
 use crate::space::is_full;

@@ -22,9 +22,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use platform::database::pages::DamagedPage;
 use platform::disk::{DiskIo, OpenMode, is_process_error};
 use platform::fence::OutOfService;
-use platform::pages::DamagedPage;
 
 use crate::error::{ADVICE, ADVICE_FOR_ROWS};
 use crate::protection::Protection;

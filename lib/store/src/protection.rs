@@ -15,8 +15,8 @@ use metrics::{Gauge, counter, gauge};
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use wire::clock::{self, UnixMs};
-use wire::group::{ProtectionInfo, ProtectionState};
-use wire::recovery::BackupStatus;
+use wire::cluster::group::{ProtectionInfo, ProtectionState};
+use wire::cluster::recovery::BackupStatus;
 
 use crate::marker::{Marker, REBUILD_WANTED};
 

@@ -7,10 +7,10 @@
 use redb::{ReadTransaction, ReadableTable, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wire::group::Member;
+use wire::cluster::group::Member;
+use wire::cluster::recovery::{LogCursor, Position};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::message_pack;
-use wire::recovery::{LogCursor, Position};
-use wire::upgrade::FeatureLevel;
 
 use crate::error::StoreError;
 use crate::table::{seal_row, unseal_row};

@@ -5,7 +5,7 @@
 //! same bytes are hashed into the state hash. `rows` shows the layout.
 
 use redb::TableDefinition;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::upgrade::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::StoreError;

@@ -8,7 +8,7 @@
 //! * The secret never appears in logs.
 //!
 //! Not here: the headers of a call (`client::http::auth`), encryption of stored secrets (meta), the
-//! steps of a rotation ([`crate::key_rotation`]).
+//! steps of a rotation ([`crate::cluster::key_rotation`]).
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::service_calls;
 use crate::clock::UnixMs;
-use crate::latency::Latencies;
-use crate::load::{Callers, GetCallers, MeasureRequests, RequestSamples};
+use crate::monitoring::latency::Latencies;
+use crate::monitoring::load::{Callers, GetCallers, MeasureRequests, RequestSamples};
 use crate::names::{BucketName, KeyName};
 
 service_calls! {

@@ -26,7 +26,7 @@ pub const BLOCK_BYTES_MAX: u64 = 256 << 20;
 /// The usual size of a block in bytes. It is the part size of most clients, and a hard disk writes it
 /// in the time of ten seeks.
 pub const BLOCK_BYTES_DEFAULT: u64 = 8 << 20;
-/// The maximum size of a [`crate::chunk::ChunkRun`] in bytes.
+/// The maximum size of a [`crate::storage::chunk::ChunkRun`] in bytes.
 pub const CHUNK_RUN_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of block ids in a loan. The bitmap of unused ids has as many bits.
@@ -91,3 +91,6 @@ pub const CONTAINERS_PER_DISK_MIN: u64 = 32;
 pub fn container_share_bytes(disk_bytes: u64) -> u64 {
     (disk_bytes / CONTAINERS_PER_DISK_MIN).max(32 << 20)
 }
+
+/// Maximum number of entries in a page of an operator's listing.
+pub const PAGE_MAX: u32 = 1000;

@@ -9,14 +9,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use crate::cluster::recovery::{NodeReply, NodeRequest};
 use crate::gateway::{GatewayReply, GatewayRequest};
-use crate::health::{Probe, ProbeReply};
 use crate::message_pack::Error;
 use crate::om::{OmReply, OmRequest, Rejection};
-use crate::recovery::{NodeReply, NodeRequest};
 use crate::scm::{ScmReply, ScmRequest};
 use crate::status::Failure;
+use crate::storage::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use crate::storage::health::{Probe, ProbeReply};
 
 /// A request, a response, or the first part of a stream.
 pub trait Message: Sized {

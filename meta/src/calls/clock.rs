@@ -11,15 +11,15 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use client::service::CallError;
-use platform::scan::StepDeadline;
+use platform::database::scan::StepDeadline;
 use platform::task;
 use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;
-use wire::lifecycle::Lifecycle;
 use wire::limits::CLOCK_SKEW_MS;
-use wire::om::LIFECYCLE;
-use wire::operator::{ClockReport, ConfirmTime, TimeConfirmed};
+use wire::object::lifecycle::Lifecycle;
+use wire::om::operator::{ClockReport, TimeConfirmed};
+use wire::om::{ConfirmTime, LIFECYCLE};
 use wire::status::{Failure, Status};
 
 use super::Handle;

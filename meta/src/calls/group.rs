@@ -2,11 +2,10 @@
 
 use client::service::CallError;
 use consensus::GroupService;
-use wire::group::{GroupInfo, MembershipChange};
-use wire::operator::{GetGroup, TransferLeadership};
-use wire::recovery::{GroupReply, GroupRequest};
+use wire::cluster::group::{GetGroup, GroupInfo, MembershipChange, TransferLeadership};
+use wire::cluster::recovery::{GroupReply, GroupRequest};
+use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 use wire::status::Failure;
-use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;

@@ -3,16 +3,16 @@
 use client::service::CallError;
 use consensus::Priority;
 use store::ReadView;
-use wire::block::{BlockEntry, BlockToken, ContainerLocation};
 use wire::clock;
 use wire::names::BucketName;
+use wire::om::segments::Segments;
 use wire::om::{
     ChangeSettings, CommitKey, DeleteKeys, GetLayout, GetUpload, KeyCommitted, KeyFound,
     KeysDeleted, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, LookupKey, RefreshLocations, Rejection,
     RenewTokens, SettingsChanged, UploadInfo,
 };
-use wire::segments::Segments;
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, BlockToken, ContainerLocation};
 
 use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use client::service::CallError;
-use wire::block::Replication;
-use wire::erasure::{GetWriteCoding, WriteCoding};
 use wire::ids::{LeaseId, SessionId};
 use wire::om::{
     EndSession, Loan, OpenGroupSession, OpenSession, Rejection, RenewSession, TakeLoan,
 };
 use wire::status::{Failure, Status};
+use wire::storage::block::Replication;
+use wire::storage::erasure::{GetWriteCoding, WriteCoding};
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;

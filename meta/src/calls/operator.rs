@@ -11,14 +11,15 @@ use std::ops::ControlFlow;
 
 use client::service::CallError;
 use store::{ReadView, Rows, StoreError};
-use wire::om::{LAYOUT_PAGE_ENTRIES_MAX, Rejection, VersionName};
-use wire::operator::{
+use wire::cluster::worker::LIFECYCLE_WORKER;
+use wire::limits::PAGE_MAX;
+use wire::om::operator::{
     ClockReport, ContainerKeys, DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey,
     GetLifecycle, GetLifecyclePaused, GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview,
     LifecycleStatus, ListContainerKeys, ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets,
-    ListVolumes, NamespaceBucket, OmOverview, PAGE_MAX, PreviewLifecycle, VolumeInfo, WhereKey,
+    ListVolumes, NamespaceBucket, OmOverview, PreviewLifecycle, VolumeInfo, WhereKey,
 };
-use wire::worker::LIFECYCLE_WORKER;
+use wire::om::{LAYOUT_PAGE_ENTRIES_MAX, Rejection, VersionName};
 
 use super::Handle;
 use crate::calls::clock;

@@ -3,11 +3,11 @@
 //! Not here: the passes themselves (see `workers::reconciliation`).
 
 use client::service::CallError;
-use wire::reconcile::{
+use wire::cluster::worker::WorkerActivity;
+use wire::storage::reconcile::{
     ConfirmRestore, GetReconciliation, OpenStore, OrphanHold, ReconcileContainers,
     ReconciliationStatus, StartReconciliation,
 };
-use wire::worker::WorkerActivity;
 
 use super::{Handle, affected_buckets};
 use crate::leader_memory::LeaderMemory;

@@ -12,9 +12,9 @@
 
 use client::service::CallError;
 use store::ReadView;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::om::{KeyOrigin, PutUser, RootKey, RootKeyIntent, Secret, SyncRootKey};
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;

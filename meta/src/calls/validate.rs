@@ -50,7 +50,7 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
             ));
         }
         OmRequest::SetDefaultReplication(set)
-            if set.replication == Some(wire::block::Replication::PinnedOne) =>
+            if set.replication == Some(wire::storage::block::Replication::PinnedOne) =>
         {
             return Err(Rejection::Invalid("the replication must be One or Three".into()));
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use store::{ReadView, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, SessionId};
-use wire::lifecycle::Day;
+use wire::object::lifecycle::Day;
 use wire::om::BucketInfo;
 
 use super::steady_ms;

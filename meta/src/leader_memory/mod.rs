@@ -20,18 +20,18 @@ use platform::watch;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use wire::block::{
-    BlockClaim, BlockEntry, BlockOperation, BlockToken, ContainerLocation, ReplicaLocation,
-    Replication, TokenKey,
-};
 use wire::clock;
-use wire::erasure::{CodedContainer, WriteCoding};
+use wire::cluster::recovery::OmEra;
 use wire::ids::{BlockId, ContainerId, Generation, LeaseId, OmGroupId, SessionId};
 use wire::limits::BLOCK_TOKEN_LIFE_MS;
 use wire::names::BucketName;
-use wire::recovery::OmEra;
 use wire::scm::{BlockListRequest, CallInEra, LocateContainers};
 use wire::status::{Failure, Status};
+use wire::storage::block::{
+    BlockClaim, BlockEntry, BlockOperation, BlockToken, ContainerLocation, ReplicaLocation,
+    Replication, TokenKey,
+};
+use wire::storage::erasure::{CodedContainer, WriteCoding};
 
 use self::lifecycle::LifecycleMemory;
 use self::reconciliation::ReconciliationMemory;
@@ -523,11 +523,12 @@ fn steady_ms() -> u64 {
 
 fn location_of(row: &LeaseRow) -> ContainerLocation {
     let (container, code) = (row.container, row.pipeline.replication.code());
-    let replica = |(datanode, index): (&wire::block::DatanodeAddress, u8)| ReplicaLocation {
-        datanode: datanode.clone(),
-        generation: row.generation,
-        index: code.map_or(0, |_| index),
-    };
+    let replica =
+        |(datanode, index): (&wire::storage::block::DatanodeAddress, u8)| ReplicaLocation {
+            datanode: datanode.clone(),
+            generation: row.generation,
+            index: code.map_or(0, |_| index),
+        };
     ContainerLocation {
         is_settled: false,
         container,

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use wire::clock;
 use wire::ids::ContainerId;
-use wire::reconcile::ReconciliationPass;
+use wire::storage::reconcile::ReconciliationPass;
 
 use super::steady_ms;
 use crate::state::recovery::schema::EncryptionFindings;

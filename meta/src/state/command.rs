@@ -15,17 +15,15 @@ use wire::ids::{BlockId, BucketId, WriteId};
 use wire::message_pack::{self, Decoder};
 use wire::om::{
     AbortUpload, AdvanceCursor, ChangeAccount, ChangeOmGroups, ChangeSettings, ChangeSnapshots,
-    ChangeTarget, CommitKey, CommitPart, CompleteUpload, CopyKey, CorrectDirectory, CreateBucket,
-    CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, InterveneInBucket, NoteAlerts,
-    NoteKeyUse, PutBucketConfig, PutJoinTokens, PutRateLimits, Rejection, ReleaseBlocks, RenameKey,
-    ReserveName, RestoreKey, SetBucketRules, SetBucketVersioning, SetObjectLock, StageBlocks,
+    ChangeTarget, CommitKey, CommitPart, CompleteUpload, ConfirmTime, CopyKey, CorrectDirectory,
+    CreateBucket, CreateNamespaceBucket, CreateUpload, CreateVolume, DeleteBucket,
+    DeleteBucketConfig, DeleteKeys, DeleteNamespaceBucket, DeleteVolume, InterveneInBucket,
+    NoteAlerts, NoteKeyUse, PauseLifecycle, PutBucketConfig, PutJoinTokens, PutRateLimits,
+    Rejection, ReleaseBlocks, RenameKey, ReserveName, RestoreKey, SetBucketQuota, SetBucketRules,
+    SetBucketVersioning, SetDefaultReplication, SetObjectLock, SetVolume, StageBlocks,
     WriteContext,
 };
-use wire::operator::{
-    ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
-    PauseLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
-};
-use wire::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
+use wire::storage::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
 
 use crate::state::apply::Apply;
 use crate::state::blocks::deletion::{BeginHandover, FinishHandover};

@@ -3,8 +3,8 @@
 
 use consensus::{CommandSummary, Entry, Restoration, StateMachine};
 use store::{ReadView, StoreError, Table, WriteBatch};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::limits::COMMAND_ROWS_MAX;
-use wire::upgrade::FeatureLevel;
 
 use crate::state::buckets::usage::{self, UsageDeltas};
 use crate::state::cluster::schema::{ClockRow, HISTORY, META, META_CLOCK};

@@ -50,14 +50,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use store::{RowBytes, Rows, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
+use wire::om::operator::Quota;
 use wire::om::{
     ChangeSource, DirectoryEntry, GivenTime, KeyAttributes, KeyHead, ObjectLock, Rejection, UserId,
     Versioning,
 };
-use wire::operator::Quota;
-use wire::upgrade::FeatureLevel;
 
 pub(crate) use self::machine::OmState;
 pub(crate) use self::reply::{Lent, Output, Reply};
@@ -155,7 +155,7 @@ pub(crate) struct ClusterSettings {
     /// The cluster's defaults.
     pub(crate) defaults: DefaultsRow,
     /// Whether a log entry from before feature level 6 is being applied. Its stored reply must keep
-    /// its bytes, so it cannot name [`wire::block::Replication::PinnedOne`].
+    /// its bytes, so it cannot name [`wire::storage::block::Replication::PinnedOne`].
     pub(crate) is_before_pinning: bool,
 }
 

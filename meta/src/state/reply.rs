@@ -3,12 +3,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-use wire::block::Pipeline;
 use wire::ids::{ContainerId, Generation, LoanId, LocalId, OmGroupId, SessionId, WriteId};
 use wire::om::{
     BucketInfo, Entity, KeyCommitted, KeysDeleted, Rejection, SettingsChanged, SnapshotInfo,
     UploadCompleted,
 };
+use wire::storage::block::Pipeline;
 
 /// Ids lent by one command. The leader adds the token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

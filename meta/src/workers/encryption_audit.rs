@@ -15,8 +15,8 @@ use client::service::CallError;
 use futures_util::future::join_all;
 use store::{ReadView, Rows, StoreError, Table};
 use wire::ids::VersionId;
+use wire::om::operator::{DamagedRow, UndecryptableRows};
 use wire::om::{BatchedCall, CLUSTER_ENCRYPTION_KEY, DataKeyHolder, OpenDataKey, Rejection};
-use wire::operator::{DamagedRow, UndecryptableRows};
 use wire::status::{Failure, Status};
 
 use crate::server::Om;

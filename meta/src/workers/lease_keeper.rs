@@ -14,13 +14,13 @@ use std::sync::Arc;
 use platform::worker::{Progress, Spec, Worker};
 use store::Rows;
 use tokio::sync::Notify;
-use wire::block::Replication;
 use wire::ids::{ContainerId, LeaseId};
 use wire::limits::LEASE_IDS;
-use wire::operator::SetDefaultReplication;
-use wire::reconcile::{ConfirmRestore, OrphanHold};
+use wire::om::SetDefaultReplication;
 use wire::scm::{GrantLease, SyncLeases};
 use wire::status::Failure;
+use wire::storage::block::Replication;
+use wire::storage::reconcile::{ConfirmRestore, OrphanHold};
 
 use super::spec;
 use crate::error::failure_of;

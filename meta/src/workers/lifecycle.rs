@@ -23,7 +23,7 @@
 //! It stores its progress every ten seconds, so the next leader continues there. Steps that are
 //! done twice do no harm.
 //!
-//! Not here: what rules say ([`wire::lifecycle`]).
+//! Not here: what rules say ([`wire::object::lifecycle`]).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -34,24 +34,24 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::service::CallError;
 use futures_util::future::join_all;
-use platform::scan::StepDeadline;
+use platform::database::scan::StepDeadline;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
+use wire::cluster::worker::LIFECYCLE_WORKER;
 use wire::ids::BucketId;
-use wire::lifecycle::Lifecycle;
 use wire::names::{BucketName, S3_VOLUME};
+use wire::object::lifecycle::Lifecycle;
+use wire::om::operator::{
+    LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
+    RulePreview,
+};
 use wire::om::{
     AbortUpload, AccessCheck, Authority, BucketInfo, BucketRef, ChangeSource, DeleteKeys,
     DeletedVersion, KeysDeleted, LIFECYCLE, Rejection, WriteContext,
 };
-use wire::operator::{
-    LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
-    RulePreview,
-};
 use wire::status::{Failure, Status};
-use wire::worker::LIFECYCLE_WORKER;
 
 use super::reclaim::propose;
 use super::{check_clock, spec};

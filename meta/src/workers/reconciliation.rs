@@ -25,17 +25,19 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use platform::scan::StepDeadline;
+use platform::database::scan::StepDeadline;
 use platform::worker::{Progress, Spec, Worker};
 use store::{Rows, StoreError};
 use tokio::sync::Notify;
 use wire::clock;
+use wire::cluster::node::LivenessInfo;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BlockId, ContainerId, LocalId};
-use wire::operator::{ListContainers, LivenessInfo, PAGE_MAX, ReplicaInfo};
-use wire::reconcile::{OrphanHold, ReconciliationPass, TakeOrphanCandidates};
+use wire::limits::PAGE_MAX;
+use wire::scm::operator::{ListContainers, ReplicaInfo};
 use wire::scm::{CheckBlocks, ContainerState};
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
+use wire::storage::reconcile::{OrphanHold, ReconciliationPass, TakeOrphanCandidates};
 
 use super::encryption_audit::{self, EncryptionAudit};
 use super::inspection::list_live_within;

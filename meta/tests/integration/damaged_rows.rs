@@ -4,22 +4,23 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until};
 use client::service::CallError;
 use meta::OmConfig;
 use redb::ReadableTable;
 use tempfile::TempDir;
-use wire::block::Replication;
-use wire::checksum::Etag;
+use wire::object::checksum::Etag;
+use wire::object::version_id::VersionIdKey;
+use wire::om::operator::{
+    DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey, GetOmOverview, ListDamagedRows,
+};
 use wire::om::{
     BucketRef, CompleteUpload, CompletedPart, CopyKey, DeleteKeys, EndSession, GetBucket, ListKeys,
     LookupKey, OpenSession, Rejection, SetBucketVersioning, StorageClass, UserId, VersionName,
     WriteCondition,
 };
-use wire::operator::{
-    DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey, GetOmOverview, ListDamagedRows,
-};
-use wire::version_id::VersionIdKey;
+use wire::storage::block::Replication;
+
+use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until};
 
 const PART: u64 = 5 << 20;
 
@@ -204,7 +205,8 @@ async fn a_damaged_session_fails_alone() {
 
 async fn damaged_rows(fixture: &OmFixture) -> DamagedRows {
     // A node that has no backup tries to make one, which reads every row.
-    futures_util::StreamExt::count(fixture.om.backup(platform::scan::ScanSpeed::Full)).await;
+    futures_util::StreamExt::count(fixture.om.backup(platform::database::scan::ScanSpeed::Full))
+        .await;
     for _ in 0..2000 {
         let found = fixture.call(ListDamagedRows { max: 10 }).await.unwrap();
         if found.count > 0 {

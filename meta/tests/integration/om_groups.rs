@@ -12,16 +12,17 @@ use client::session::Session;
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use tempfile::TempDir;
+use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 use wire::ids::OmGroupId;
+use wire::om::operator::Quota;
 use wire::om::{
     AccountEdit, AccountQuota, Authority, BucketInfo, BucketRef, ChangeAccount, ChangeOmGroups,
-    ChangeSnapshots, CheckQuota, CreateBucket, DeleteBucket, GetBucket, KeyOrigin, ListBuckets,
-    OmCall, OmReply, OmRequest, OpenGroupSession, ProbeOmGroup, PutUser, Secret, SnapshotChange,
+    ChangeSnapshots, CheckQuota, ConfirmTime, CreateBucket, CreateNamespaceBucket, DeleteBucket,
+    GetBucket, KeyOrigin, ListBuckets, OmCall, OmReply, OmRequest, OpenGroupSession, ProbeOmGroup,
+    PutUser, Secret, SetVolume, SnapshotChange,
 };
-use wire::operator::{ConfirmTime, CreateNamespaceBucket, Quota, SetVolume};
-use wire::reconcile::{ConfirmRestore, GetReconciliation, OpenStore};
 use wire::status::{Failure, Status};
-use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
+use wire::storage::reconcile::{ConfirmRestore, GetReconciliation, OpenStore};
 
 use crate::restore::{backup_of, recover};
 use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, until, user};

@@ -7,12 +7,13 @@ use async_trait::async_trait;
 use client::service::{ScmService, call_om};
 use meta::{Om, OmConfig};
 use tempfile::TempDir;
-use wire::block::Replication;
 use wire::ids::{ContainerId, OmGroupId};
-use wire::operator::{ContainerDetails, PAGE_MAX};
-use wire::reconcile::{ConfirmRestore, HoldDeletion};
+use wire::limits::PAGE_MAX;
+use wire::scm::operator::ContainerDetails;
 use wire::scm::{ContainerState, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::Failure;
+use wire::storage::block::Replication;
+use wire::storage::reconcile::{ConfirmRestore, HoldDeletion};
 
 use crate::support::{FakeScm, OmFixture, config};
 

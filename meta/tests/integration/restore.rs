@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use crate::support::{OmFixture, bucket_ref, config, user};
 use client::service::CallError;
 use consensus::{GroupConfig, Restoration};
 use futures_util::StreamExt;
@@ -11,17 +10,22 @@ use meta::{Om, OmConfig};
 use platform::disk::block_file;
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;
+use wire::cluster::recovery::Era;
 use wire::names::BucketName;
 use wire::om::{
     BucketRef, ConfigKind, GetBucket, GetBucketConfig, GetSigningKey, KeyOrigin, OpenSession,
     PutBucketConfig, PutUser, Rejection, RenewSession, Secret, SigningKey,
 };
-use wire::recovery::Era;
+
+use crate::support::{OmFixture, bucket_ref, config, user};
 
 const KIND: ConfigKind = ConfigKind::from_static("policy");
 
 pub(crate) async fn backup_of(om: &Om) -> Vec<u8> {
-    om.backup(platform::scan::ScanSpeed::Full).map(|piece| piece.unwrap().to_vec()).concat().await
+    om.backup(platform::database::scan::ScanSpeed::Full)
+        .map(|piece| piece.unwrap().to_vec())
+        .concat()
+        .await
 }
 
 pub(crate) fn recover(config: &OmConfig, backup: &[u8], is_open: bool) {

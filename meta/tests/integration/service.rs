@@ -3,34 +3,35 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until, user};
 use client::service::CallError;
 use meta::OmConfig;
 use platform::worker::Workers;
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;
-use wire::block::{
-    BlockOperation, ContainerLocation, DatanodeAddress, ReplicaLocation, Replication, TokenKey,
-};
-use wire::checksum::Etag;
+use wire::cluster::group::GetGroup;
 use wire::ids::{DatanodeId, LocalId};
 use wire::limits::{
     BLOCK_TOKEN_LIFE_MS, BUCKET_DOCUMENT_BYTES_MAX, BUCKET_DOCUMENTS_MAX, CLOCK_SKEW_MS,
 };
 use wire::names::BucketName;
+use wire::object::checksum::Etag;
+use wire::om::operator::{
+    GetOmOverview, ListContainerKeys, ListNamespaceBuckets, ListVolumes, Quota, WhereKey,
+};
 use wire::om::{
     Authority, BucketRef, CheckQuota, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
-    DeleteBucket, DeleteBucketConfig, DeleteKeys, EndSession, GetBucket, GetBucketConfig,
-    GetLayout, GetSigningKey, KeyOrigin, ListBuckets, ListItem, ListKeys, ListParts, OpenSession,
-    PutBucketConfig, PutUser, RefreshLocations, Rejection, ReleaseBlocks, RenewSession,
-    RenewTokens, RetainAccessKeys, Secret, SignV2, SigningKey, StorageClass, TakeLoan, UserId,
-    WriteCondition,
-};
-use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, GetGroup, GetOmOverview, ListContainerKeys,
-    ListNamespaceBuckets, ListVolumes, Quota, SetDefaultReplication, WhereKey,
+    CreateNamespaceBucket, CreateVolume, DeleteBucket, DeleteBucketConfig, DeleteKeys, EndSession,
+    GetBucket, GetBucketConfig, GetLayout, GetSigningKey, KeyOrigin, ListBuckets, ListItem,
+    ListKeys, ListParts, OpenSession, PutBucketConfig, PutUser, RefreshLocations, Rejection,
+    ReleaseBlocks, RenewSession, RenewTokens, RetainAccessKeys, Secret, SetDefaultReplication,
+    SignV2, SigningKey, StorageClass, TakeLoan, UserId, WriteCondition,
 };
 use wire::status::Status;
+use wire::storage::block::{
+    BlockOperation, ContainerLocation, DatanodeAddress, ReplicaLocation, Replication, TokenKey,
+};
+
+use crate::support::{FakeScm, OmFixture, bucket_ref, config, entry, key, until, user};
 
 fn rejected<T: std::fmt::Debug>(outcome: Result<T, CallError>) -> Rejection {
     match outcome {

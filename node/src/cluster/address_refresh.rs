@@ -20,12 +20,12 @@ use client::router::OmRouter;
 use client::service::{ScmService, call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::timeout;
-use wire::group::GroupInfo;
+use wire::cluster::group::{GetGroup, GroupInfo};
+use wire::cluster::node::{ListNodes, LivenessInfo, NodeInfo, NodeState, Role};
+use wire::cluster::worker::ListPausedWorkers;
 use wire::host::HostPort;
-use wire::node::{ListNodes, NodeInfo, NodeState, Role};
-use wire::operator::{GetGroup, GetLifecyclePaused, LivenessInfo};
+use wire::om::operator::GetLifecyclePaused;
 use wire::status::{Failure, Status};
-use wire::worker::ListPausedWorkers;
 
 use super::peers::OtherNodes;
 use crate::config::Group;

@@ -9,9 +9,9 @@ use client::failover::ScmClient;
 use client::health::HealthMonitor;
 use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker};
-use wire::health::{LINK_REPORT_INTERVAL, ReportLinks};
 use wire::host::HostPort;
 use wire::status::Failure;
+use wire::storage::health::{LINK_REPORT_INTERVAL, ReportLinks};
 
 /// The worker of a cluster's node that checks its links.
 pub(crate) struct LinkCheck {

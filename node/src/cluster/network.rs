@@ -21,11 +21,11 @@ use client::service::{
 use consensus::PeerEndpoint;
 use peers::{HttpPeers, peer_router};
 use platform::net::Listener;
-use wire::block::DatanodeAddress;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::DatanodeAddress;
 
 use crate::error::SetupError;
 

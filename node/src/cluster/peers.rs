@@ -12,10 +12,10 @@ use client::http::{NodeStub, Transport, TransportConfig};
 use client::service::call_node;
 use futures_util::future::join_all;
 use tokio::time::timeout;
+use wire::cluster::node::ProcessIdentity;
+use wire::cluster::recovery::{NodeSurvey, SurveyNode};
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
-use wire::node::ProcessIdentity;
-use wire::recovery::{NodeSurvey, SurveyNode};
 
 use crate::config::{Config, Group};
 use crate::identity::NodeIdentity;

@@ -3,7 +3,7 @@
 //! Invariant: no secret is included. A key that holds one must end with `token`, `secret` or `password`.
 
 use serde_json::Value;
-use wire::diagnostics::Setting;
+use wire::monitoring::diagnostics::Setting;
 
 use super::keys::KEYS;
 use super::sections::Config;

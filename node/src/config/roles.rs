@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use platform::fs;
+pub use wire::cluster::node::Role;
 use wire::ids::OmGroupId;
-pub use wire::node::Role;
 
 use super::sections::Config;
 use crate::files::{check_private, is_in_read_only_directory};

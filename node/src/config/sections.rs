@@ -18,7 +18,7 @@ use scm::ScmConfig;
 use serde::{Deserialize, Serialize};
 use wire::host::HostPort;
 use wire::ids::ClusterId;
-use wire::lifecycle::Day;
+use wire::object::lifecycle::Day;
 use wire::om::StorageClass;
 
 use super::roles::{Group, Role};

@@ -1,8 +1,8 @@
 //! Refuses values that would not work.
 
 use anyhow::{Context, bail};
-use wire::lifecycle::Day;
 use wire::limits::{BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX};
+use wire::object::lifecycle::Day;
 
 use super::sections::Config;
 

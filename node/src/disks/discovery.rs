@@ -24,9 +24,9 @@ use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::DiskIo;
 use platform::fs;
 use uuid::Uuid;
-use wire::domain::Drive;
+use wire::cluster::recovery::Stamp;
 use wire::ids::{ClusterId, NodeId};
-use wire::recovery::Stamp;
+use wire::storage::domain::Drive;
 
 use super::blocking::{on_disk, on_each};
 use super::inventory::{MetadataInventory, is_empty};

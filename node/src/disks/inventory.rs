@@ -16,9 +16,9 @@ use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::{DiskIo, LOST_AND_FOUND, OpenMode};
 use platform::fs;
 use store::ReplicaSummary;
+use wire::cluster::recovery::{Position, Stamp};
 use wire::ids::ClusterId;
 use wire::message_pack;
-use wire::recovery::{Position, Stamp};
 
 use super::list::{names_in, replica_dir, replicas_in};
 use crate::config::{DATANODE_NAME, Group};
@@ -199,7 +199,7 @@ pub(crate) fn delete(dir: &Path) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use wire::recovery::{Era, GroupStamp};
+    use wire::cluster::recovery::{Era, GroupStamp};
 
     use super::*;
 

@@ -30,10 +30,10 @@ use platform::disk::LOST_AND_FOUND;
 use platform::fs;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wire::domain::Drive;
-use wire::group::Member;
+use wire::cluster::group::Member;
 use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
+use wire::storage::domain::Drive;
 
 use crate::config::{Group, STORE_NAMES};
 pub(crate) use crate::files::LIST_NAME;

@@ -22,8 +22,8 @@ use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use wire::cluster::recovery::Stamp;
 use wire::ids::ClusterId;
-use wire::recovery::Stamp;
 
 use super::blocking::on_disk;
 use crate::config::Config;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use wire::domain::{DiskSetStatus, Drive, UnusedDisk};
+use wire::storage::domain::{DiskSetStatus, Drive, UnusedDisk};
 
 use super::blocking::on_disk;
 use super::disk::{Disk, name_of};

@@ -11,8 +11,8 @@ use consensus::KnownStamps;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use wire::clock::UnixMs;
+use wire::cluster::recovery::{GroupStamp, NodeSurvey, Stamp, StampVerdict};
 use wire::host::HostPort;
-use wire::recovery::{GroupStamp, NodeSurvey, Stamp, StampVerdict};
 
 use super::inventory::MetadataInventory;
 use super::list::replica_dir;

@@ -15,7 +15,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use wire::join::Fingerprint;
+use wire::cluster::join::Fingerprint;
 
 /// A certificate authority with its key.
 pub(crate) struct CertificateAuthority {

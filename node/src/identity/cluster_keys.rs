@@ -9,10 +9,10 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
+use wire::cluster::join::Fingerprint;
+use wire::cluster::key_rotation::{AdvanceKey, KeyId, KeyPhase, KeyState, NextKeys};
 use wire::cluster_key::{ClusterKey, KeyRing};
 use wire::ids::ClusterId;
-use wire::join::Fingerprint;
-use wire::key_rotation::{AdvanceKey, KeyId, KeyPhase, KeyState, NextKeys};
 use wire::om::Secret;
 
 use super::authority::fingerprint_of;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use wire::join::Fingerprint;
+use wire::cluster::join::Fingerprint;
 
 use super::credentials::Credentials;
 use crate::files::read_json;

@@ -17,10 +17,10 @@ use platform::{fs, watch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use wire::cluster::join::Fingerprint;
+use wire::cluster::node::{ProcessIdentity, legacy_id};
 use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
-use wire::join::Fingerprint;
-use wire::node::{ProcessIdentity, legacy_id};
 use wire::om::Secret;
 
 use super::addresses::AddressBook;

@@ -2,14 +2,14 @@
 //!
 //! Invariant: a step is durable on all disks with keys before the node acts on it.
 //!
-//! Not here: the phases ([`wire::key_rotation`]), the order of the nodes (`admin`), the keys of a node
+//! Not here: the phases ([`wire::cluster::key_rotation`]), the order of the nodes (`admin`), the keys of a node
 //! that was away (`cluster::join`).
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use wire::cluster::key_rotation::{AdvanceKey, KeyState};
 use wire::cluster_key::ClusterKey;
-use wire::key_rotation::{AdvanceKey, KeyState};
 
 use super::cluster_keys::ClusterIdentity;
 use super::record::NodeIdentity;

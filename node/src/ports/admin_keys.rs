@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use wire::join::Fingerprint;
-use wire::key_rotation::NextKeys;
+use wire::cluster::join::Fingerprint;
+use wire::cluster::key_rotation::NextKeys;
 use wire::om::Secret;
 
 use crate::identity::authority::CertificateAuthority;

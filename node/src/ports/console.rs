@@ -19,7 +19,7 @@ use platform::worker::{Progress, Spec, Worker};
 use tower::ServiceExt;
 use web_console::ConsoleSettings;
 use wire::gateway::{ClusterSpace, GatewayReply, GatewayRequest};
-use wire::operator::{DatanodeInfo, ListDatanodes};
+use wire::scm::operator::{DatanodeInfo, ListDatanodes};
 use wire::scm::{RawSpace, space_shares};
 use wire::status::{Failure, Status};
 

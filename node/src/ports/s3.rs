@@ -15,7 +15,7 @@ use platform::open_files;
 use wire::cluster_key::ClusterKey;
 use wire::names::BucketName;
 use wire::om::{Authority, CreateBucket, NewBucketOptions, Rejection, UserId, UserInfo};
-use wire::operator::{DatanodeInfo, ListDatanodes};
+use wire::scm::operator::{DatanodeInfo, ListDatanodes};
 use wire::status::Status;
 
 use super::vault::Vault;

@@ -22,8 +22,8 @@ use platform::task::AbortOnDropHandle;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::Notify;
 use wire::clock;
-use wire::group::ProtectionState;
-use wire::recovery::{BackupStatus, DiskOffer, GroupReply, GroupRequest, StampVerdict};
+use wire::cluster::group::ProtectionState;
+use wire::cluster::recovery::{BackupStatus, DiskOffer, GroupReply, GroupRequest, StampVerdict};
 use wire::status::{Failure, Status};
 
 use crate::config::Group;

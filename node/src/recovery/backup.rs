@@ -11,7 +11,7 @@ use admin::{BackupStream, Backups};
 use client::router::OmRouter;
 use client::service::ScmService;
 use futures_util::{StreamExt, stream};
-use platform::scan::ScanSpeed;
+use platform::database::scan::ScanSpeed;
 use tokio::time::{sleep, timeout};
 use wire::status::{Failure, Status};
 

@@ -21,15 +21,15 @@ use futures_util::StreamExt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use platform::database::scan::ScanSpeed;
 use platform::disk::BlockFile;
-use platform::scan::ScanSpeed;
 use platform::worker::{Progress, Spec, Worker};
 use platform::{fs, task};
 use wire::clock::{self, UnixMs};
+use wire::cluster::worker::BACKUP_WORKER;
 use wire::ids::ClusterId;
-use wire::reconcile::{GetReconciliation, GetRestoreUnconfirmed, OrphanHold};
 use wire::status::{Failure, Status};
-use wire::worker::BACKUP_WORKER;
+use wire::storage::reconcile::{GetReconciliation, GetRestoreUnconfirmed, OrphanHold};
 
 use super::backup::LocalBackups;
 use super::backup_file::{sync_and_verify, trailer};

@@ -26,9 +26,9 @@ use anyhow::bail;
 use consensus::{PreservedRow, RecoveryPlan, RecoveryPlanner};
 use platform::disk::BlockFile;
 use wire::clock::UnixMs;
+use wire::cluster::recovery::{NamedPosition, Position, Stamp};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::recovery::{NamedPosition, Position, Stamp};
 
 use self::sources::{LocalDisks, Remote};
 use crate::config::{Config, Group};

@@ -30,12 +30,14 @@ use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, sleep, timeout};
 use wire::clock;
+use wire::cluster::recovery::{
+    GroupReply, GroupRequest, GroupStamp, ShowStamps, Stamp, StampVerdict,
+};
 use wire::ids::ContainerId;
 use wire::om::ChangeOmGroups;
-use wire::reconcile::{HoldDeletion, ReconcileContainers};
-use wire::recovery::{GroupReply, GroupRequest, GroupStamp, ShowStamps, Stamp, StampVerdict};
 use wire::scm::{DatanodeAction, DatanodeCommand, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::storage::reconcile::{HoldDeletion, ReconcileContainers};
 
 use super::automatic_backups::AutomaticBackups;
 use crate::config::Group;

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use client::service::{call_om, call_scm};
-use platform::scan::ScanSpeed;
+use platform::database::scan::ScanSpeed;
 use platform::{fs, task};
 use wire::clock;
-use wire::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
+use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 use super::backup::LocalBackups;
 use super::backup_file::sync_and_verify;

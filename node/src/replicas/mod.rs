@@ -21,9 +21,9 @@ use platform::task;
 use scm::ScmConfig;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use wire::group::{GroupInfo, Member};
-use wire::recovery::Stamp;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::group::{GroupInfo, Member};
+use wire::cluster::recovery::Stamp;
+use wire::cluster::upgrade::FeatureLevel;
 
 use self::group::{CALL_TIMEOUT, INCOMPLETE, RETIRED, Replica, Service, Voters};
 use crate::cluster::address_refresh::leader_info;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use tokio::time::{Instant, timeout};
-use wire::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
 
 use super::Replicas;
 use super::group::{Replica, Voters};

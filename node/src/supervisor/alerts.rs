@@ -27,10 +27,10 @@ use platform::bulkhead::run_detached;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use wire::clock::{UnixMs, now_ms};
+use wire::cluster::worker::ALERT_WORKER;
 use wire::ids::OmGroupId;
 use wire::om::{AlertState, ENTRIES_PER_ROW_MAX, GetAlerts, NoteAlerts, merge_entries};
 use wire::status::{Failure, Status};
-use wire::worker::ALERT_WORKER;
 
 use super::Supervisor;
 use crate::config::{Config, Group};

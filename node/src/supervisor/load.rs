@@ -3,9 +3,9 @@
 use futures_util::future::{join, join_all};
 use platform::usage::Usage;
 use tokio::time::{Instant, sleep, timeout_at};
-use wire::block::DatanodeAddress;
 use wire::host::HostPort;
-use wire::load::{NodeLoad, SAMPLE_INTERVAL, SAMPLES};
+use wire::monitoring::load::{NodeLoad, SAMPLE_INTERVAL, SAMPLES};
+use wire::storage::block::DatanodeAddress;
 
 use super::Supervisor;
 

@@ -28,8 +28,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use platform::worker::Workers;
 use tokio::time::timeout;
-use wire::domain::DiskSetStatus;
-use wire::recovery::Stamp;
+use wire::cluster::recovery::Stamp;
+use wire::storage::domain::DiskSetStatus;
 
 use crate::cluster::peers::NodeSurveys;
 use crate::config::{Config, Group};

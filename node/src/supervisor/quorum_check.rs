@@ -13,9 +13,9 @@ use client::service::{OmService, call_om};
 use platform::task::{self, AbortOnDropHandle};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::timeout;
-use wire::operator::GetGroup;
+use wire::cluster::group::GetGroup;
+use wire::cluster::upgrade::GetFeatureLevel;
 use wire::status::Failure;
-use wire::upgrade::GetFeatureLevel;
 
 use super::Supervisor;
 

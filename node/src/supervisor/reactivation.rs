@@ -16,7 +16,8 @@ use client::service::call_scm;
 use platform::disk::OpenMode;
 use platform::fs;
 use tokio::time::timeout;
-use wire::operator::{DatanodeInfo, ListDatanodes, LivenessInfo};
+use wire::cluster::node::LivenessInfo;
+use wire::scm::operator::{DatanodeInfo, ListDatanodes};
 
 use super::Supervisor;
 use crate::config::DATANODE_NAME;

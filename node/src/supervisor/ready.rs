@@ -11,7 +11,7 @@ use admin::Readiness;
 use anyhow::{Context, bail};
 use platform::task;
 use tokio::time::{Instant, sleep, timeout};
-use wire::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::host::HostPort;
 
 use super::Supervisor;

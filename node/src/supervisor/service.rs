@@ -9,12 +9,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use client::service::NodeService;
 use futures_util::TryStreamExt;
+use platform::database::scan::ScanSpeed;
 use platform::disk::{DiskIo, OpenMode};
-use platform::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
-use wire::node::ProcessIdentity;
-use wire::recovery::{
+use wire::cluster::node::ProcessIdentity;
+use wire::cluster::recovery::{
     FenceNode, GroupHoldings, ListBackupFiles, NodeReply, NodeRequest, NodeSurvey, ReadBackupFile,
 };
 use wire::status::{Failure, Status};

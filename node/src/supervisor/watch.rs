@@ -11,7 +11,7 @@ use client::service::call_scm;
 use futures_util::future::BoxFuture;
 use platform::fs;
 use tokio::time::{Instant, sleep};
-use wire::operator::{DatanodeChange, ListDatanodes, SetDatanode};
+use wire::scm::operator::{DatanodeChange, ListDatanodes, SetDatanode};
 
 use super::Supervisor;
 use super::reactivation::Absence;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::group::{GroupInfo, MemberInfo};
+use wire::cluster::group::{GroupInfo, MemberInfo};
 use wire::ids::OmGroupId;
 use wire::om::{ChangeOmGroups, OmGroupInfo, OmGroupRecord};
 
@@ -111,7 +111,7 @@ pub(super) fn members_on<'a>(group: &'a GroupInfo, node: &str) -> Vec<&'a Member
 
 #[cfg(test)]
 mod tests {
-    use wire::group::{Member, MemberRole};
+    use wire::cluster::group::{Member, MemberRole};
 
     use super::*;
 

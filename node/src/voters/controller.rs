@@ -20,8 +20,8 @@ use platform::fs;
 use platform::worker::{Progress, Spec, Worker};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
 use wire::failpoint;
-use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
 
 use super::assignment::Assignment;

@@ -8,10 +8,9 @@ use std::time::Duration;
 use client::service::{call_om, call_scm};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
-use wire::group::MembershipChange;
+use wire::cluster::group::{MembershipChange, TransferLeadership};
 use wire::ids::OmGroupId;
 use wire::om::OmGroupInfo;
-use wire::operator::TransferLeadership;
 
 use super::assignment::Assignment;
 use super::node_list::NodeList;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use client::service::{ScmService, call_scm};
 use tokio::time::timeout;
-use wire::group::GroupInfo;
-use wire::node::{ListNodes, NodeInfo, NodeState, Role};
-use wire::operator::{DatanodeInfo, ListDatanodes, LivenessInfo, OperationalInfo};
+use wire::cluster::group::GroupInfo;
+use wire::cluster::node::{ListNodes, LivenessInfo, NodeInfo, NodeState, Role};
+use wire::scm::operator::{DatanodeInfo, ListDatanodes, OperationalInfo};
 
 use super::plan::EligibleNode;
 use crate::cluster::address_refresh::node_of;

@@ -33,7 +33,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
-use wire::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
 
 use crate::cluster::address_refresh::node_of;
 

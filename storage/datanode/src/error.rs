@@ -7,9 +7,9 @@
 use std::io;
 
 use platform::disk::is_process_error;
-use wire::block::TokenError;
 use wire::ids::{BlockId, ClusterId, ContainerId};
 use wire::status::{Failure, Status};
+use wire::storage::block::TokenError;
 
 /// Why a datanode cannot start. Every message says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -29,10 +29,10 @@ use std::time::Duration;
 use platform::disk::{BlockFile, OpenMode};
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
-use wire::chunk::chunk_count;
 use wire::ids::LocalId;
-use wire::scrub::REWRITE_WORKER;
 use wire::status::{Failure, Status};
+use wire::storage::chunk::chunk_count;
+use wire::storage::scrub::REWRITE_WORKER;
 
 use crate::block::read::{RUN_CHUNKS, StoredBlockReader};
 use crate::context::DatanodeContext;

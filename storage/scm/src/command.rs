@@ -5,15 +5,15 @@
 //! A field `group` names the OM group that has asked for the command.
 
 use serde::{Deserialize, Serialize};
-use wire::block::{DatanodeAddress, Replication};
 use wire::clock::UnixMs;
-use wire::domain::FailureDomain;
-use wire::erasure::{ErasureCode, Shard, is_first};
+use wire::cluster::node::RegisterNode;
+use wire::cluster::recovery::OmEra;
+use wire::cluster::worker::PauseWorker;
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, NodeId, OmGroupId};
 use wire::message_pack;
-use wire::node::RegisterNode;
-use wire::recovery::OmEra;
-use wire::worker::PauseWorker;
+use wire::storage::block::{DatanodeAddress, Replication};
+use wire::storage::domain::FailureDomain;
+use wire::storage::erasure::{ErasureCode, Shard, is_first};
 
 use crate::schema::{CodingPolicy, DiskRow, Formation, OperationalState};
 

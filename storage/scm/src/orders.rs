@@ -19,14 +19,14 @@
 //! Not here: deciding what becomes of replicas (`replication`).
 
 use store::{Rows, StoreError};
-use wire::block::{BlockClaim, BlockOperation, BlockToken, ReplicaLocation, TokenKey};
-use wire::erasure::Shard;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
 use wire::scm::{
     BuildOrder, ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, RepairOrder,
     RepairSource, ReplicaCondition,
 };
+use wire::storage::block::{BlockClaim, BlockOperation, BlockToken, ReplicaLocation, TokenKey};
+use wire::storage::erasure::Shard;
 
 use crate::command::Command;
 use crate::containers::ContainerView;

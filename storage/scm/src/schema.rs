@@ -11,12 +11,12 @@ use std::ops::ControlFlow;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store::{Rows, StoreError, Table, WriteBatch};
-use wire::block::Replication;
 use wire::clock::UnixMs;
-use wire::erasure::{CodeChoice, ErasureCode};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, NodeId, OmGroupId, PipelineId};
 use wire::message_pack;
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
+use wire::storage::erasure::{CodeChoice, ErasureCode};
 
 /// Counters and other single values, by name.
 pub(crate) const META: Table = Table::new(0, "meta");
@@ -42,10 +42,11 @@ pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 
 /// The ids of leaders and eras, which consensus keeps.
 pub(crate) const HISTORY: Table =
-    Table::new(10, "history").since(wire::upgrade::FeatureLevel::V0_4);
+    Table::new(10, "history").since(wire::cluster::upgrade::FeatureLevel::V0_4);
 
 /// Nodes by id.
-pub(crate) const NODE: Table = Table::new(11, "node").since(wire::upgrade::FeatureLevel::V0_5);
+pub(crate) const NODE: Table =
+    Table::new(11, "node").since(wire::cluster::upgrade::FeatureLevel::V0_5);
 
 /// Every table, in order.
 pub const TABLES: &[Table] = &[
@@ -237,7 +238,7 @@ pub(crate) struct DatanodeRow {
 pub(crate) struct NodeRow {
     pub(crate) name: String,
     pub(crate) address: wire::host::HostPort,
-    pub(crate) roles: Vec<wire::node::Role>,
+    pub(crate) roles: Vec<wire::cluster::node::Role>,
     pub(crate) version: String,
     pub(crate) joined_ms: UnixMs,
     /// The row of a removed node stays, so that the node cannot register again.

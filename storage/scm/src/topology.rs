@@ -16,9 +16,9 @@
 
 use std::collections::BTreeMap;
 
-use wire::block::Replication;
-use wire::domain::{DomainId, FailureDomain};
 use wire::ids::DatanodeId;
+use wire::storage::block::Replication;
+use wire::storage::domain::{DomainId, FailureDomain};
 
 use crate::schema::DatanodeRow;
 

@@ -13,14 +13,14 @@ use client::router::{Merge, OmRouter};
 use client::service::{NodeService, ScmService, call_om, call_scm};
 use futures_util::future::join_all;
 use tokio::time::timeout;
+use wire::cluster::upgrade::ProcessInfo;
 use wire::cluster_key::ClusterKey;
-use wire::domain::DiskSetStatus;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
+use wire::limits::PAGE_MAX;
 use wire::om::{OmCall, OmGroupInfo, UserId};
-use wire::operator::PAGE_MAX;
 use wire::scm::ScmCall;
-use wire::upgrade::ProcessInfo;
+use wire::storage::domain::DiskSetStatus;
 
 use self::backups::Backups;
 use self::gateways::Gateways;

@@ -5,8 +5,9 @@ use std::cmp::Reverse;
 
 use admin_api::silent_group_of;
 use tokio::time::timeout;
+use wire::limits::PAGE_MAX;
 use wire::names::BucketName;
-use wire::operator::{ListNamespaceBuckets, ListVolumes, NamespaceBucket, PAGE_MAX};
+use wire::om::operator::{ListNamespaceBuckets, ListVolumes, NamespaceBucket};
 
 use super::text::Samples;
 use crate::context::{AdminContext, CALL_TIMEOUT};

@@ -3,10 +3,11 @@
 //! The texts of problems stay out, because they may name buckets and keys.
 
 use admin_api::{ClusterStatus, GetStatus, OmGroupStatus, Severity};
-use wire::domain::FailureDomain;
-use wire::group::{GroupInfo, MemberRole};
+use wire::cluster::group::{GroupInfo, MemberRole};
+use wire::cluster::node::LivenessInfo;
 use wire::om::TargetInfo;
-use wire::operator::{DatanodeInfo, LivenessInfo};
+use wire::scm::operator::DatanodeInfo;
+use wire::storage::domain::FailureDomain;
 
 use super::text::Samples;
 use crate::context::AdminContext;

@@ -1,8 +1,8 @@
 //! What the admin API needs from its node to rotate the cluster key, and to know which secrets a
 //! rotation has left exposed.
 
-use wire::join::Fingerprint;
-use wire::key_rotation::NextKeys;
+use wire::cluster::join::Fingerprint;
+use wire::cluster::key_rotation::NextKeys;
 
 /// The part of a key rotation that only a node can do.
 pub trait KeyIssuer: Send + Sync {

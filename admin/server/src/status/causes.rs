@@ -17,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::ProblemCode::*;
 use admin_api::{ClusterStatus, Problem, ProblemCode, Severity, node_of};
-use wire::group::{GroupInfo, MemberInfo, MemberRole, ProtectionState};
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole, ProtectionState};
+use wire::cluster::node::{LivenessInfo, NodeInfo, NodeState};
 use wire::host::HostPort;
-use wire::node::{NodeInfo, NodeState};
-use wire::operator::{DatanodeInfo, LivenessInfo};
+use wire::scm::operator::DatanodeInfo;
 
 use super::disks::name_of;
 use super::outlook;

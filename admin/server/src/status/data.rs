@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use admin_api::{Damage, KeyList, KeyRef, Problem, ProblemCode};
-use wire::operator::{DamagedRow, RepairInfo};
+use wire::om::operator::DamagedRow;
+use wire::scm::operator::RepairInfo;
 
 use super::outlook::{self, unless_paused};
 use crate::status::wording::{count, critical, warning};

@@ -1,8 +1,8 @@
 //! Checks what the cluster sends out: events and replicated objects, alerts, and access logs.
 
 use admin_api::{Problem, ProblemCode};
+use wire::cluster::worker::{ACCESS_LOG_WORKER, ALERT_WORKER, NodeWorkers, REPORT_STALE_MS};
 use wire::om::{SubscriptionStatus, TargetInfo, TargetKind};
-use wire::worker::{ACCESS_LOG_WORKER, ALERT_WORKER, NodeWorkers, REPORT_STALE_MS};
 
 use crate::status::wording::{duration, warning};
 

@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use admin_api::{ClusterStatus, Problem, ProblemCode, node_of};
-use wire::block::Replication;
 use wire::clock::UnixMs;
-use wire::health::Health;
+use wire::cluster::node::LivenessInfo;
 use wire::limits::DELETE_GRACE_DEFAULT_MS;
-use wire::operator::{DatanodeInfo, LivenessInfo, OmOverview, OperationalInfo};
+use wire::om::operator::OmOverview;
 use wire::scm::DiskReport;
-use wire::scrub::{REWRITE_WORKER, SCRUB_WORKER};
+use wire::scm::operator::{DatanodeInfo, OperationalInfo};
+use wire::storage::block::Replication;
+use wire::storage::health::Health;
+use wire::storage::scrub::{REWRITE_WORKER, SCRUB_WORKER};
 
 use super::outlook::unless_paused;
 use crate::status::wording::{critical, date, duration, list, replace_disk, size, warning};

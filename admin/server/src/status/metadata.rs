@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use admin_api::{ClusterStatus, Problem, ProblemCode, Service, node_of};
 use wire::clock::UnixMs;
-use wire::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::cluster::worker::LIFECYCLE_WORKER;
 use wire::limits::DELETE_GRACE_DEFAULT_MS;
-use wire::operator::OmOverview;
-use wire::worker::LIFECYCLE_WORKER;
+use wire::om::operator::OmOverview;
 
 use super::outlook::unless_paused;
 use crate::status::tolerance;

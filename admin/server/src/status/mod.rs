@@ -33,22 +33,22 @@ use client::service::call_node;
 use futures_util::future::{join, join_all};
 use futures_util::join;
 use tokio::time::timeout;
-use wire::block::Replication;
 use wire::clock::{self, UnixMs};
-use wire::erasure::GetCoding;
-use wire::group::GroupInfo;
+use wire::cluster::group::GroupInfo;
+use wire::cluster::node::{ListNodes, NodeInfo, NodeState};
+use wire::cluster::recovery::SurveyNode;
+use wire::cluster::upgrade::{ListProcesses, ProcessInfo};
+use wire::cluster::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, NodeWorkers};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
-use wire::node::{ListNodes, NodeInfo, NodeState};
+use wire::om::operator::{GetLifecyclePaused, GetOmOverview, OmOverview};
 use wire::om::{ListTargets, OmGroupInfo, TargetInfo};
-use wire::operator::{
-    CodingInfo, DatanodeInfo, GetLifecyclePaused, GetOmOverview, GetRepair, GetScmOverview,
-    ListDatanodes, OmOverview, RepairInfo, ScmOverview,
+use wire::scm::operator::{
+    CodingInfo, DatanodeInfo, GetRepair, GetScmOverview, ListDatanodes, RepairInfo, ScmOverview,
 };
-use wire::reconcile::GetReconciliation;
-use wire::recovery::SurveyNode;
-use wire::upgrade::{ListProcesses, ProcessInfo};
-use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, NodeWorkers};
+use wire::storage::block::Replication;
+use wire::storage::erasure::GetCoding;
+use wire::storage::reconcile::GetReconciliation;
 
 use self::data::KEYS_NAMED_MAX;
 pub(crate) use self::disks::{is_expected_away, is_fuller, name_of};

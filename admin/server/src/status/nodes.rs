@@ -2,8 +2,8 @@
 //! that is required or not yet finalized.
 
 use admin_api::{GetUpgrade, Problem, ProblemCode};
-use wire::node::{NodeInfo, NodeState};
-use wire::upgrade::{FeatureLevel, ProcessInfo};
+use wire::cluster::node::{NodeInfo, NodeState};
+use wire::cluster::upgrade::{FeatureLevel, ProcessInfo};
 
 use crate::context::AdminContext;
 use crate::endpoints::nodes::upgrade::{self, awaits_backup, levels};

@@ -5,9 +5,10 @@
 use std::collections::BTreeSet;
 
 use admin_api::{ClusterStatus, Problem, ProblemCode, Severity};
-use wire::block::Replication;
-use wire::domain::FailureDomain;
-use wire::operator::{DatanodeInfo, LivenessInfo, RebuildProgress, Redundancy, RepairInfo};
+use wire::cluster::node::LivenessInfo;
+use wire::scm::operator::{DatanodeInfo, RebuildProgress, Redundancy, RepairInfo};
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::disks::is_expected_away;
 use crate::status::space::domain_sizes;

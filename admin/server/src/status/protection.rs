@@ -5,9 +5,9 @@
 //! Only the leader describes a group. So what other replicas find comes with their worker reports.
 
 use admin_api::{Problem, ProblemCode, node_of};
-use wire::group::{GroupInfo, ProtectionState};
-use wire::upgrade::ProcessInfo;
-use wire::worker::{NodeWorkers, OM_STATE_WORKER, REPORT_STALE_MS, SCM_STATE_WORKER};
+use wire::cluster::group::{GroupInfo, ProtectionState};
+use wire::cluster::upgrade::ProcessInfo;
+use wire::cluster::worker::{NodeWorkers, OM_STATE_WORKER, REPORT_STALE_MS, SCM_STATE_WORKER};
 
 use crate::status::wording::{metadata_of, size, warning};
 
@@ -128,13 +128,19 @@ mod tests {
             needs_ssd(&ProcessInfo {
                 node: "a".to_owned(),
                 address: None,
-                program: wire::upgrade::ProgramVersion::own(),
-                hardware: wire::domain::NodeHardware { state_memory, ..Default::default() },
+                program: wire::cluster::upgrade::ProgramVersion::own(),
+                hardware: wire::storage::domain::NodeHardware {
+                    state_memory,
+                    ..Default::default()
+                },
                 is_rotating_key: false,
             })
         };
         let on_hard_disks = |gib: u64| {
-            Some(wire::domain::StateMemory { rotating_bytes: gib << 30, memory_bytes: 16 << 30 })
+            Some(wire::storage::domain::StateMemory {
+                rotating_bytes: gib << 30,
+                memory_bytes: 16 << 30,
+            })
         };
         assert_eq!((advice(None), advice(on_hard_disks(8))), (None, None));
 

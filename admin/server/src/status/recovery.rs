@@ -4,11 +4,13 @@
 use admin_api::{Problem, ProblemCode};
 use futures_util::join;
 use wire::clock::{self, UnixMs};
-use wire::group::{GroupInfo, ProtectionState};
+use wire::cluster::group::{GroupInfo, ProtectionState};
+use wire::cluster::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
 use wire::ids::OmGroupId;
 use wire::om::OmGroupInfo;
-use wire::reconcile::{GetReconciliation, GetRestoreUnconfirmed, OrphanHold, ReconciliationStatus};
-use wire::worker::{BACKUP_WORKER, ListWorkers, NodeWorkers, WorkerStatus};
+use wire::storage::reconcile::{
+    GetReconciliation, GetRestoreUnconfirmed, OrphanHold, ReconciliationStatus,
+};
 
 use crate::context::AdminContext;
 use crate::endpoints::metadata::restore::doubt_of;

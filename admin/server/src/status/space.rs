@@ -7,12 +7,14 @@
 use std::collections::BTreeMap;
 
 use admin_api::{ClusterStatus, DiskTotals};
-use wire::block::Replication;
-use wire::domain::{DomainId, FailureDomain};
-use wire::erasure::ErasureCode;
+use wire::cluster::node::LivenessInfo;
 use wire::limits::CHUNK_BYTES;
-use wire::operator::{DatanodeInfo, LivenessInfo, OmOverview, OperationalInfo, StoredData};
+use wire::om::operator::OmOverview;
+use wire::scm::operator::{DatanodeInfo, OperationalInfo, StoredData};
 use wire::scm::{RawSpace, space_shares};
+use wire::storage::block::Replication;
+use wire::storage::domain::{DomainId, FailureDomain};
+use wire::storage::erasure::ErasureCode;
 
 use crate::status::tolerance::is_lone_server;
 

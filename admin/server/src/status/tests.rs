@@ -1,10 +1,11 @@
 //! Tests of the checks and of their grouping, on made-up responses.
 
 use admin_api::{KeyRef, Severity};
-use wire::domain::{DiskSetStatus, FailureDomain, UnusedDisk};
-use wire::group::{Member, MemberInfo, MemberRole};
-use wire::operator::{LivenessInfo, OperationalInfo, Redundancy};
+use wire::cluster::group::{Member, MemberInfo, MemberRole};
+use wire::cluster::node::LivenessInfo;
 use wire::scm::DiskReport;
+use wire::scm::operator::{OperationalInfo, Redundancy};
+use wire::storage::domain::{DiskSetStatus, FailureDomain, UnusedDisk};
 
 use super::disks::free_space_advice;
 use super::metadata::{DELETION_LATE_MS, full_voters, late_lifecycle, member_problems};
@@ -107,7 +108,7 @@ fn full_disks_are_critical_and_what_comes_free_is_told() {
     let empty = DiskReport { available_bytes: 1 << 30, ..disk.clone() };
     let datanode = DatanodeInfo {
         owner: None,
-        datanode: wire::block::DatanodeAddress { id: Default::default(), address: None },
+        datanode: wire::storage::block::DatanodeAddress { id: Default::default(), address: None },
         node: "n".to_owned(),
         rack: String::new(),
         liveness: LivenessInfo::Live,
@@ -141,7 +142,7 @@ fn full_disks_are_critical_and_what_comes_free_is_told() {
 fn a_status_names_a_few_damaged_keys_and_counts_all() {
     let key =
         |number: u32| KeyRef { bucket: Some("b".to_owned()), key: Some(format!("{number:04}")) };
-    let rows = wire::operator::DamagedRows::default();
+    let rows = wire::om::operator::DamagedRows::default();
     let mut status = status_of(overview(1, None));
     status.damage = Some(Damage {
         silent_om_groups: Vec::new(),
@@ -201,8 +202,8 @@ fn silent_and_full_members_are_named() {
             member(4, MemberRole::Learner, false),
         ],
         vote: 0,
-        protection: wire::group::ProtectionInfo::default(),
-        recovery: wire::group::RecoveryInfo::default(),
+        protection: wire::cluster::group::ProtectionInfo::default(),
+        recovery: wire::cluster::group::RecoveryInfo::default(),
     };
 
     let problems = member_problems(&group, false);

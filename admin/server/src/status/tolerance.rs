@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use admin_api::{ClusterStatus, Problem, ProblemCode, Tolerance, node_of};
-use wire::block::Replication;
-use wire::domain::FailureDomain;
-use wire::group::{GroupInfo, MemberInfo, MemberRole};
-use wire::operator::{DatanodeInfo, RepairInfo, StoredData};
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
+use wire::scm::operator::{DatanodeInfo, RepairInfo, StoredData};
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use crate::endpoints::storage::two_disks::has_two_disks;
 use crate::status::space::{self, UsableSpace, active_code, domain_sizes};
@@ -362,12 +362,13 @@ pub(crate) mod tests {
     use std::collections::BTreeSet;
 
     use uuid::Uuid;
-    use wire::block::DatanodeAddress;
-    use wire::domain::DiskSetStatus;
-    use wire::group::Member;
+    use wire::cluster::group::Member;
+    use wire::cluster::node::LivenessInfo;
     use wire::ids::DatanodeId;
-    use wire::operator::{CodingInfo, LivenessInfo, OperationalInfo, Redundancy, ScmOverview};
     use wire::scm::DiskReport;
+    use wire::scm::operator::{CodingInfo, OperationalInfo, Redundancy, ScmOverview};
+    use wire::storage::block::DatanodeAddress;
+    use wire::storage::domain::DiskSetStatus;
 
     use super::*;
     use crate::status::diagnose;
@@ -681,7 +682,8 @@ pub(crate) mod tests {
         let failures = |status: &ClusterStatus| concluded(status).disks.failures();
         assert_eq!(failures(&status), None);
 
-        let disk = wire::domain::UnusedDisk { path: "a:/d1".to_owned(), why: String::new() };
+        let disk =
+            wire::storage::domain::UnusedDisk { path: "a:/d1".to_owned(), why: String::new() };
         status.disk_set.as_mut().unwrap().unused.push(disk);
         assert_eq!(failures(&status).unwrap(), "1 of 4 disks failed");
         status.datanodes[0].disks[0].is_failed = true;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Args;
 use harness::{Cluster, Program, Role, Stopwatch, Topology, resident_bytes, wait_until};
-use wire::block::Replication;
+use wire::storage::block::Replication;
 use xtask::workspace::{Profile, Workspace};
 
 use super::cost::{ResourceUsage, file_bytes};

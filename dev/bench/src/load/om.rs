@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use harness::{Cluster, Program, Role, Topology};
-use wire::block::Replication;
+use wire::storage::block::Replication;
 use xtask::workspace::{Profile, Workspace};
 
 use super::cost::{ResourceUsage, cpu_ms};

@@ -21,17 +21,17 @@ use client::session::Session;
 use harness::{Cluster, Role, Stopwatch};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
-use wire::block::{BlockEntry, Replication};
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
-use wire::chunk::BlockDigest;
+use wire::cluster::group::GetGroup;
 use wire::ids::{BlockId, LocalId};
 use wire::limits::LOAN_IDS_MAX;
 use wire::names::{BucketName, KeyName};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::om::{
     Authority, BucketRef, CommitKey, GetBucket, GetSigningKey, KeyAttributes, ListKeys, Loan,
     LookupKey, StorageClass, TakeLoan, UserId, WriteCondition, WriteContext,
 };
-use wire::operator::GetGroup;
+use wire::storage::block::{BlockEntry, Replication};
+use wire::storage::chunk::BlockDigest;
 
 /// Size of a key in bytes, as for a PUT of 4 KiB.
 const KEY_BYTES: u64 = 4096;

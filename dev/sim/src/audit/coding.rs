@@ -17,11 +17,11 @@ use admin_api::{DecommissionDatanode, RecommissionDatanode};
 use client::service::call_scm;
 use client::stripe::{Descriptor, Stripe};
 use rand::seq::IndexedRandom;
-use wire::chunk::ChunkRun;
-use wire::erasure::GetCoding;
 use wire::ids::{BlockId, ContainerId};
-use wire::operator::{ListDatanodes, OperationalInfo, ReplicaInfo};
 use wire::scm::ContainerState;
+use wire::scm::operator::{ListDatanodes, OperationalInfo, ReplicaInfo};
+use wire::storage::chunk::ChunkRun;
+use wire::storage::erasure::GetCoding;
 
 use crate::inspect::{containers, owned, valid};
 use crate::rot::shard_files;

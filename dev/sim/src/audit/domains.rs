@@ -14,9 +14,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use client::service::call_scm;
-use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ContainerId};
-use wire::operator::GetScmOverview;
+use wire::scm::operator::GetScmOverview;
+use wire::storage::domain::FailureDomain;
 
 use crate::inspect::{containers, owned, valid};
 use crate::run::Run;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use client::service::call_scm;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
-use wire::erasure::{CodeChoice, ErasureCode, GetCoding, SetCoding};
+use wire::storage::erasure::{CodeChoice, ErasureCode, GetCoding, SetCoding};
 
 use super::{close_one, decommission_disk};
 use crate::run::Run;

@@ -16,8 +16,8 @@ use platform::simulated::DiskFaults;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
-use wire::group::MemberRole;
-use wire::operator::{ContainerHealth, ReplicaInfo};
+use wire::cluster::group::MemberRole;
+use wire::scm::operator::{ContainerHealth, ReplicaInfo};
 
 use super::{disturb_disks, restart};
 use crate::cluster::CrashKind;

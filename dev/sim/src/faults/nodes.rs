@@ -27,7 +27,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::time::{Instant, sleep};
-use wire::operator::{ListDatanodes, OperationalInfo};
+use wire::scm::operator::{ListDatanodes, OperationalInfo};
 
 use super::disks::{groups_survive, survives};
 use super::recommission;

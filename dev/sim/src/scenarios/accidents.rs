@@ -18,7 +18,7 @@ use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
 use tokio::time::{Instant, sleep, timeout};
 use wire::ids::OmGroupId;
-use wire::reconcile::StartReconciliation;
+use wire::storage::reconcile::StartReconciliation;
 
 use crate::audit;
 use crate::cluster::CrashKind;

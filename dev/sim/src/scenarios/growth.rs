@@ -16,8 +16,8 @@ use http::{HeaderMap, HeaderValue};
 use node::config::Role;
 use s3_client::{Error, Payload, S3Client};
 use tokio::time::{Instant, sleep};
-use wire::block::Replication;
-use wire::group::MemberRole;
+use wire::cluster::group::MemberRole;
+use wire::storage::block::Replication;
 
 use crate::run::Run;
 use crate::scenarios::upload;

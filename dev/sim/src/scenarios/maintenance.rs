@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use admin_api::{DrainNode, GetNode, GetNodes, RemoveNode};
 use tokio::time::{Instant, sleep};
-use wire::block::Replication;
-use wire::erasure::GetCoding;
-use wire::node::NodeState;
+use wire::cluster::node::NodeState;
 use wire::om::SetDefaultReplication;
+use wire::storage::block::Replication;
+use wire::storage::erasure::GetCoding;
 
 use crate::audit;
 use crate::disks::DiskFault;

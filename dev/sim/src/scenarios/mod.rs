@@ -487,8 +487,9 @@ async fn copy_onto_failed_disk(run: &Rc<Run>, fault: DiskFault) {
     // Lose a replica of the fullest container. The groups would not survive the loss of two voters,
     // so prefer a node without one.
     let containers = inspect::containers(run).await.unwrap_or_default();
-    let blocks =
-        |it: &&wire::operator::ContainerDetails| inspect::valid(it).map(|it| it.used_bytes).max();
+    let blocks = |it: &&wire::scm::operator::ContainerDetails| {
+        inspect::valid(it).map(|it| it.used_bytes).max()
+    };
     let fullest = containers.iter().max_by_key(blocks).expect("the uploads have a container");
     close_all(run).await;
     sleep(Duration::from_secs(5)).await;

@@ -13,7 +13,8 @@ use platform::disk_time::DiskSpeed;
 use tokio::time::{Instant, sleep};
 use wire::ids::OmGroupId;
 use wire::names::BucketName;
-use wire::operator::{CreateNamespaceBucket, Quota};
+use wire::om::CreateNamespaceBucket;
+use wire::om::operator::Quota;
 
 use crate::disks::DiskFault;
 use crate::run::Run;

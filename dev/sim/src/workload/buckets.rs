@@ -15,8 +15,9 @@ use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 use s3_client::{Error, ListRequest, S3Client};
 use wire::ids::OmGroupId;
+use wire::limits::PAGE_MAX;
 use wire::names::VolumeName;
-use wire::operator::{ListNamespaceBuckets, PAGE_MAX};
+use wire::om::operator::ListNamespaceBuckets;
 
 use super::is_inexcusable;
 use crate::run::Run;

@@ -19,7 +19,7 @@ use super::sources::{read, rust_files};
 
 /// Crates whose folders still import one another, with the number of modules that take part. A
 /// number may only shrink; a crate that is not listed has no such cycle.
-const KNOWN_FOLDER_CYCLES: &[(&str, usize)] = &[("wire", 3)];
+const KNOWN_FOLDER_CYCLES: &[(&str, usize)] = &[];
 /// The number of files in the largest cycle of the workspace. It may only shrink.
 const LARGEST_CYCLE: usize = 9;
 

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use auth::ObjectAccessInfo;
-use wire::checksum::Etag;
 use wire::names::BucketName;
+use wire::object::checksum::Etag;
 use wire::om::{BucketInfo, BucketRef, KeyInfo, ObservedVersion, WriteCondition};
 
 use crate::access::operation::ResourceRole;

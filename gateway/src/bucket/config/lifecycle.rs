@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use http::{HeaderName, StatusCode};
 use serde_bytes::ByteBuf;
-use wire::lifecycle::Lifecycle;
 use wire::limits::BUCKET_DOCUMENT_BYTES_MAX;
+use wire::object::lifecycle::Lifecycle;
 use wire::om::LIFECYCLE;
 
 use crate::access::request::RequestContext;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use client::service::CallError;
 use http::StatusCode;
+use wire::object::version_id::VersionIdKey;
 use wire::om::{BUCKET_CREATED_HEADER, REPLICATION, SetBucketVersioning};
-use wire::version_id::VersionIdKey;
 
 use crate::access::permission::AuthorizedBucket;
 use crate::access::request::{RequestContext, detached};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use wire::erasure::GetWriteCoding;
+use wire::cluster::node::LivenessInfo;
 use wire::names::BucketName;
 use wire::om::SetBucketQuota;
-use wire::operator::{
-    DatanodeInfo, GetOmOverview, ListNamespaceBuckets, LivenessInfo, NamespaceBucket, Quota,
-};
+use wire::om::operator::{GetOmOverview, ListNamespaceBuckets, NamespaceBucket, Quota};
+use wire::scm::operator::DatanodeInfo;
+use wire::storage::erasure::GetWriteCoding;
 
 use super::{RootCall, done, json_response};
 use crate::body::request_body::BodySource;

@@ -4,14 +4,14 @@
 //! not implemented. Codes and messages are those of AWS. Its documentation demands 30 days before a
 //! transition to `STANDARD_IA` or `ONEZONE_IA`, but in 2026 it accepted fewer, and so do we.
 //!
-//! Not here: what the rules mean ([`wire::lifecycle`]).
+//! Not here: what the rules mean ([`wire::object::lifecycle`]).
 
 use std::collections::BTreeSet;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use wire::clock::UnixMs;
-use wire::lifecycle::{
+use wire::object::lifecycle::{
     Day, Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, RuleDue,
     Transition, TransitionTime,
 };

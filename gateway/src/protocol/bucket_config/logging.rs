@@ -157,9 +157,9 @@ impl LoggingConfig {
 mod tests {
     use super::*;
     use crate::protocol::xml::{self, ELEMENTS_MAX};
-    use wire::block::Replication;
     use wire::ids::BucketId;
     use wire::om::{UserId, UserInfo};
+    use wire::storage::block::Replication;
 
     const ROOT: &str = "BucketLoggingStatus";
 

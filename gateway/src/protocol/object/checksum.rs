@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use md5::{Digest, Md5};
 use sha2::Sha256;
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Hasher};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Hasher};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;

@@ -5,7 +5,7 @@
 
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
-use wire::checksum::Etag;
+use wire::object::checksum::Etag;
 use wire::om::WriteCondition;
 
 use crate::protocol::error::S3Error;

@@ -4,8 +4,8 @@
 //! Not here: the conditions of writes (see `conditions`).
 
 use http::{HeaderMap, HeaderName};
-use wire::checksum::Etag;
 use wire::clock::UnixMs;
+use wire::object::checksum::Etag;
 
 /// The result of checking the conditions of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,15 +12,14 @@ use axum::response::{IntoResponse, Response};
 use futures_util::TryFutureExt;
 use http::{Method, StatusCode};
 use tower::service_fn;
-use wire::load::Traffic;
+use wire::monitoring::load::Traffic;
 
 use crate::limits::rate::LONG_BODY_BYTES;
 use crate::logs::activity::CompletedRequest;
 use crate::protocol::response;
-use crate::service::audit;
-use crate::service::bucket_records;
 use crate::service::exchange::Exchange;
 use crate::service::layers::HttpService;
+use crate::service::{audit, bucket_records};
 
 pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     service_fn(move |request: Request| {

@@ -21,7 +21,7 @@ use http::header::{CONNECTION, EXPECT};
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 use tower::service_fn;
-use wire::load::Traffic;
+use wire::monitoring::load::Traffic;
 
 use crate::limits::rate::LONG_BODY_BYTES;
 use crate::service::exchange::Exchange;

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use http_body::{Frame, SizeHint};
 use tower::service_fn;
-use wire::load::Traffic;
+use wire::monitoring::load::Traffic;
 
 use crate::limits::rate::{LONG_BODY_BYTES, Pacer};
 use crate::service::exchange::{Exchange, TrafficCounter};

@@ -13,17 +13,17 @@ use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use platform::simulated::SimulatedDisk;
 use serde_bytes::ByteBuf;
-use wire::block::{BlockEntry, DatanodeAddress, Pipeline, Replication, TokenKey};
-use wire::checksum::Etag;
-use wire::chunk::BlockDigest;
 use wire::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,
 };
 use wire::names::{BucketName, KeyName};
-use wire::om::*;
-use wire::operator::{Quota, SetBucketQuota, SetDefaultReplication};
+use wire::object::checksum::Etag;
+use wire::om::operator::Quota;
+use wire::om::{SetBucketQuota, SetDefaultReplication, *};
 use wire::scm::{Lease, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, DatanodeAddress, Pipeline, Replication, TokenKey};
+use wire::storage::chunk::BlockDigest;
 
 use super::{ALT, MAIN, secret};
 

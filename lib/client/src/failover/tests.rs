@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use proptest::prelude::*;
 use wire::ids::SessionId;
 use wire::names::BucketName;
-use wire::om::{ReleaseBlocks, UserId, WriteContext};
-use wire::operator::{CreateVolume, Quota};
+use wire::om::operator::Quota;
+use wire::om::{CreateVolume, ReleaseBlocks, UserId, WriteContext};
 
 use super::*;
 use crate::relay::Relay;
@@ -487,7 +487,7 @@ proptest! {
 
 #[test]
 fn the_call_that_every_replica_answers_has_its_name() {
-    use wire::operator::GetGroup;
+    use wire::cluster::group::GetGroup;
     assert_eq!(OmRequest::GetGroup(GetGroup {}).name(), ANSWERED_BY_ALL);
     assert_eq!(ScmRequest::GetGroup(GetGroup {}).name(), ANSWERED_BY_ALL);
 }

@@ -33,10 +33,10 @@ use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use wire::clock::{Clock, SystemClock, UnixMs};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::{ClusterKey, SECRET_BYTES};
 use wire::host::HostPort;
 use wire::limits::CLOCK_SKEW_MS;
-use wire::upgrade::FeatureLevel;
 
 use crate::metrics;
 

@@ -22,10 +22,10 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
-use wire::chunk::{ChunkRun, chunk_count};
 use wire::limits::CHUNK_RUN_BYTES_MAX;
 use wire::message::Message;
 use wire::status::{Failure, Status};
+use wire::storage::chunk::{ChunkRun, chunk_count};
 
 /// Size of a frame's header in bytes.
 const FRAME_HEAD_BYTES: usize = 8;

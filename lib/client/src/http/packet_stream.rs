@@ -31,10 +31,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 use wire::cluster_key::{ClusterKey, body_digest};
-use wire::health::{PROBE_INTERVAL, STALL_TIMEOUT};
 use wire::host::HostPort;
 use wire::message::Message;
 use wire::status::{Failure, Status};
+use wire::storage::health::{PROBE_INTERVAL, STALL_TIMEOUT};
 
 use super::auth::Verifier;
 use super::exchange::RpcExchange;

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use wire::block::Replication;
-use wire::chunk::{BlockDigest, chunk_count};
-use wire::datanode::ReplicaPiece;
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::message::Message;
 use wire::status::{Failure, Status};
+use wire::storage::block::Replication;
+use wire::storage::chunk::{BlockDigest, chunk_count};
+use wire::storage::datanode::ReplicaPiece;
 
 use super::READ_IDLE_DEADLINE;
 use super::frame::{

@@ -16,6 +16,7 @@ use axum::routing::post;
 use bytes::Bytes;
 use http::{Method, Request};
 use tokio::time::timeout;
+use wire::cluster::recovery::{NodeReply, NodeRequest};
 use wire::cluster_key::body_digest;
 use wire::gateway::{GatewayReply, GatewayRequest};
 use wire::host::HostPort;
@@ -23,7 +24,6 @@ use wire::ids::OmGroupId;
 use wire::limits::{RPC_BYTES_MAX, SCM_REQUEST_BYTES_MAX};
 use wire::message::{Message, RpcResponse};
 use wire::om::{OmReply, OmRequest};
-use wire::recovery::{NodeReply, NodeRequest};
 use wire::scm::{ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
 

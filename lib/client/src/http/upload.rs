@@ -33,11 +33,11 @@ use http_body_util::{BodyExt, StreamBody};
 use platform::task::{self, JoinHandle};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
-use wire::chunk::ChunkRun;
 use wire::cluster_key::body_digest;
 use wire::host::HostPort;
 use wire::message::{Message, RpcResponse};
 use wire::status::{Failure, Status};
+use wire::storage::chunk::ChunkRun;
 
 use super::auth::{Nonce, Verifier};
 use super::exchange::RpcExchange;

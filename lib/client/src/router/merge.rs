@@ -1,9 +1,9 @@
 //! Combines the answers of several OM groups into one about the whole store.
 
+use wire::cluster::upgrade::FeatureLevel;
+use wire::om::operator::{ClockReport, DamagedRows, LifecycleStatus, OmOverview};
 use wire::om::{ClaimedTarget, OmReply, TargetInfo};
-use wire::operator::{ClockReport, DamagedRows, LifecycleStatus, OmOverview};
-use wire::reconcile::{OrphanHold, ReconciliationPass, ReconciliationStatus};
-use wire::upgrade::FeatureLevel;
+use wire::storage::reconcile::{OrphanHold, ReconciliationPass, ReconciliationStatus};
 
 /// An answer to which each group contributes.
 pub trait Merge {

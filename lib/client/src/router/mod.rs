@@ -19,13 +19,13 @@ use parking_lot::RwLock;
 use tokio::time::timeout;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
+use wire::om::operator::{BucketGroup, ListKeysOfBlocks, ListNamespaceBuckets, NamespaceBucket};
 use wire::om::{
     BatchedCall, BatchedReply, ChangeTarget, ClaimTargets, ClaimedTarget, ListOmGroups,
     ListTargets, OmCall, OmGroupInfo, OmReply, OmRequest, RefreshLocations, Rejection, Route,
     TargetAction,
 };
-use wire::operator::{BucketGroup, ListKeysOfBlocks, ListNamespaceBuckets, NamespaceBucket};
-use wire::reconcile::ReconcileContainers;
+use wire::storage::reconcile::ReconcileContainers;
 
 use self::link::GroupLink;
 pub use self::merge::Merge;

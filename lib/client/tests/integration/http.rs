@@ -22,17 +22,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use wire::block::{BlockClaim, BlockOperation, BlockToken, Replication, TokenKey};
-use wire::chunk::{BlockDigest, ChunkRun};
 use wire::clock::{Clock, SystemClock};
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::host::HostPort;
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, OmGroupId, SessionId};
 use wire::limits::{CHUNK_BYTES, CHUNK_RUN_BYTES_MAX, CLOCK_SKEW_MS, RPC_BYTES_MAX};
 use wire::om::{EndSession, GetSigningKey, OmReply, OmRequest, OpenSession, Rejection};
 use wire::scm::{LocateContainers, LogDeletions, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockClaim, BlockOperation, BlockToken, Replication, TokenKey};
+use wire::storage::chunk::{BlockDigest, ChunkRun};
+use wire::storage::datanode::{BlockReceipt, FetchReplica, ReadBlock, ReplicaPiece, WriteBlock};
 
 fn key(secret: u8) -> ClusterKey {
     ClusterKey::new(ClusterId::default(), [secret; 32])
@@ -477,7 +477,7 @@ fn replica() -> Vec<Result<ReplicaPiece, Failure>> {
 
 fn fetch_request(container: u64) -> FetchReplica {
     let token = token(BlockOperation::CopyReplica);
-    let scope = wire::datanode::FetchScope::Replica;
+    let scope = wire::storage::datanode::FetchScope::Replica;
     FetchReplica { container: ContainerId(container), generation: Generation(1), token, scope }
 }
 

@@ -3,17 +3,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::{BLOCK_BYTES, BLOCK_MAX, Cluster, LOAN_IDS, bucket, page_of, pattern};
 use client::key_reader::KeyReader;
 use client::key_writer::LoanReturn;
 use platform::worker::Workers;
 use tokio::time::sleep;
-use wire::block::{
-    BlockEntry,
-    Replication::{One, Three},
-};
 use wire::ids::WriteId;
 use wire::limits::CHUNK_BYTES;
+use wire::storage::block::BlockEntry;
+use wire::storage::block::Replication::{One, Three};
+
+use crate::cluster::{BLOCK_BYTES, BLOCK_MAX, Cluster, LOAN_IDS, bucket, page_of, pattern};
 
 async fn read(cluster: &Cluster, entries: &[BlockEntry], from: usize, to: usize) -> Vec<u8> {
     let reader = KeyReader::new(cluster.session.clone(), cluster.datanodes.clone());

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Mode, bucket, on_paused_clock, page_of, pattern};
 use client::key_reader::KeyReader;
 use futures_util::StreamExt;
 use proptest::prelude::*;
-use wire::block::{BlockEntry, Replication};
-use wire::health::Health;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, Replication};
+use wire::storage::health::Health;
+
+use crate::cluster::{Cluster, Mode, bucket, on_paused_clock, page_of, pattern};
 
 const LENGTH: usize = (2 << 20) + 1234;
 
@@ -139,7 +140,8 @@ async fn a_failed_read_ends_no_write_to_the_same_datanode() {
     let cluster = Cluster::of(3).await;
     cluster.nodes[0].set(Mode::Busy(Duration::from_secs(5)));
     let fail_reads = async {
-        let datanode = wire::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
+        let datanode =
+            wire::storage::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
         tokio::time::sleep(Duration::from_millis(400)).await;
         cluster.datanodes.health().note_failure(&datanode);
     };
@@ -156,7 +158,7 @@ async fn a_failed_call_begins_no_second_attempt_of_other_writes() {
     busy.set(Mode::Busy(Duration::from_secs(5)));
     let fail_call = async {
         tokio::time::sleep(Duration::from_millis(400)).await;
-        let datanode = wire::block::DatanodeAddress { id: busy.id, address: None };
+        let datanode = wire::storage::block::DatanodeAddress { id: busy.id, address: None };
         cluster.datanodes.health().note_failure(&datanode);
     };
 
@@ -178,7 +180,7 @@ async fn a_pause_fails_no_read_of_a_replica_that_has_long_been_slow() {
     for _ in 0..8 {
         fixture.reads_all().await;
     }
-    let datanode = wire::block::DatanodeAddress { id: last.id, address: None };
+    let datanode = wire::storage::block::DatanodeAddress { id: last.id, address: None };
     assert_eq!(fixture.cluster.datanodes.health().verdict(&datanode).health, Health::Slow);
 
     let container = fixture.entries[0].block.container;
@@ -194,7 +196,7 @@ async fn a_pause_fails_no_read_of_a_replica_that_has_long_been_slow() {
 #[tokio::test(start_paused = true)]
 async fn failures_that_lie_far_apart_are_not_one_stall() {
     let cluster = Cluster::of(3).await;
-    let datanode = wire::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
+    let datanode = wire::storage::block::DatanodeAddress { id: cluster.nodes[0].id, address: None };
     let health = cluster.datanodes.health();
     for (seconds, has_lasted) in [(0, false), (3600, false), (5, true)] {
         tokio::time::sleep(Duration::from_secs(seconds)).await;

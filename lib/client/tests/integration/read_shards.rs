@@ -6,12 +6,12 @@ use std::sync::Arc;
 use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat};
 use client::key_reader::{KeyCursor, KeyReader};
 use client::stripe::{Descriptor, Stripe};
-use wire::block::{BlockEntry, ContainerLocation};
-use wire::chunk::ChunkRun;
-use wire::erasure::CodedContainer;
 use wire::ids::{BlockId, ContainerId, LocalId, WriteId};
 use wire::om::LayoutPage;
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, ContainerLocation};
+use wire::storage::chunk::ChunkRun;
+use wire::storage::erasure::CodedContainer;
 
 use crate::cluster::{Cluster, Mode, bucket, location_of, page_of, read_token};
 

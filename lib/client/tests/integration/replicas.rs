@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, LOAN_IDS, Mode, on_paused_clock, pattern};
 use futures_util::future::join_all;
 use proptest::prelude::*;
 use tokio::time::sleep;
-use wire::block::BlockEntry;
-use wire::block::Replication::{One, Three};
 use wire::status::Status;
+use wire::storage::block::BlockEntry;
+use wire::storage::block::Replication::{One, Three};
+
+use crate::cluster::{Cluster, LOAN_IDS, Mode, on_paused_clock, pattern};
 
 const SMALL: usize = 10_000;
 const ONE_BLOCK: usize = 1 << 20;

@@ -3,9 +3,10 @@
 //!
 //! How long these writes take is tested in `replicas.rs`, with a simulated clock.
 
-use crate::cluster::{Cluster, Mode, pattern};
 use futures_util::future::join_all;
-use wire::block::Replication::Three;
+use wire::storage::block::Replication::Three;
+
+use crate::cluster::{Cluster, Mode, pattern};
 
 const LONG: usize = 5 << 20;
 

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use store::open_as_stored;
 use uuid::Uuid;
 use wire::clock::{self, UnixMs};
+use wire::cluster::recovery::{LogCursor, LoggedEntry, Position};
 use wire::message_pack;
-use wire::recovery::{LogCursor, LoggedEntry, Position};
 
 use super::SnapshotReader;
 use crate::error::RestoreError;

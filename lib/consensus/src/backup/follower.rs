@@ -18,8 +18,8 @@ use store::{Marker, SCRUB_DONE, is_full, remove_if_present, with_causes};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 use wire::clock::{self, UnixMs};
-use wire::group::ProtectionState;
-use wire::recovery::{BackupStatus, GroupReply, GroupRequest, Position};
+use wire::cluster::group::ProtectionState;
+use wire::cluster::recovery::{BackupStatus, GroupReply, GroupRequest, Position};
 use wire::status::{Failure, Status};
 
 use super::files::{BackupDir, SNAPSHOT_NEW, SnapshotInfo};

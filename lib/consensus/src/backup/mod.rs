@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize};
 use store::{NamedRowVisitor, SNAPSHOT_HEAD_BYTES_MAX, SnapshotError, SnapshotHead, StreamChecker};
 use uuid::Uuid;
 use wire::clock::UnixMs;
+use wire::cluster::recovery::LogCursor;
 use wire::message_pack;
-use wire::recovery::LogCursor;
 
 use crate::error::RestoreError;
 

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use wire::clock::steady_ns;
-use wire::group::{MemberInfo, MemberRole, ProtectionState};
-use wire::recovery::{BackupStatus, DiskOffer, ShowStamps};
+use wire::cluster::group::{MemberInfo, MemberRole, ProtectionState};
+use wire::cluster::recovery::{BackupStatus, DiskOffer, ShowStamps};
 use wire::status::Failure;
 
 use crate::peer::SnapshotStream;
@@ -227,7 +227,7 @@ fn choose<'a>(
 
 #[cfg(test)]
 mod tests {
-    use wire::group::Member;
+    use wire::cluster::group::Member;
 
     use super::*;
 

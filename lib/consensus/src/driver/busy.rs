@@ -22,7 +22,7 @@ use platform::task;
 use platform::timer_grid::TimerGrid;
 use tokio::sync::mpsc::WeakSender;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use wire::health::SLOWDOWN_FACTOR;
+use wire::storage::health::SLOWDOWN_FACTOR;
 
 use super::Driver;
 use crate::shared::{DriverInput, GroupShared};

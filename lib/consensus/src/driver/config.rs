@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use platform::task::Spawner;
 use uuid::Uuid;
-use wire::group::Member;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::group::Member;
+use wire::cluster::upgrade::FeatureLevel;
 
 use crate::peer::PeerTransport;
 use crate::stamps::KnownStamps;

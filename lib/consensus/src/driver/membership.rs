@@ -21,7 +21,7 @@ use raft::eraftpb::{
     ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
 };
 use raft::{RawNode, StateRole};
-use wire::group::{Member, MemberInfo, MemberRole, MembershipChange};
+use wire::cluster::group::{Member, MemberInfo, MemberRole, MembershipChange};
 
 use super::Driver;
 use crate::error::ChangeError;

@@ -60,7 +60,7 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use raft::{RawNode, Ready, StateRole};
 use store::Admission;
 use tokio::sync::mpsc::{Sender, WeakSender};
-use wire::group::Member;
+use wire::cluster::group::Member;
 
 use self::clocks::PeerClocks;
 use self::flow::AppendFlow;

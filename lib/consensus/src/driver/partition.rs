@@ -8,7 +8,7 @@
 //! Not here: requested transfers (see `membership`), giving up leadership (raft's check-quorum).
 
 use raft::eraftpb::{Message, MessageType};
-use wire::health::PROBE_INTERVAL;
+use wire::storage::health::PROBE_INTERVAL;
 
 use super::Driver;
 

@@ -6,7 +6,7 @@
 //!
 //! Not here: which process is trusted (see `fencing`).
 
-use wire::group::Member;
+use wire::cluster::group::Member;
 
 use super::Driver;
 use crate::peer::Lane;

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::group::Member;
+use wire::cluster::group::Member;
 use wire::host::HostPort;
 
 use crate::members::Membership;

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use wire::health::{SLOW_AFTER, SLOWDOWN_FACTOR};
+use wire::storage::health::{SLOW_AFTER, SLOWDOWN_FACTOR};
 
 use super::Driver;
 

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use platform::scan::ScanSpeed;
+use platform::database::scan::ScanSpeed;
 use platform::task::JoinHandle;
 use raft::eraftpb::{Message, SnapshotMetadata};
 use raft::{ProgressState, RawNode, SnapshotStatus};

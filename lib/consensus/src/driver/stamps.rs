@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{ProgressState, StateRole};
 use serde_bytes::ByteBuf;
-use wire::recovery::{GroupReply, LogCursor, LoggedEntry, Position};
-use wire::upgrade::FeatureLevel;
+use wire::cluster::recovery::{GroupReply, LogCursor, LoggedEntry, Position};
+use wire::cluster::upgrade::FeatureLevel;
 
 use super::Driver;
 use crate::history::{self, Judgement};

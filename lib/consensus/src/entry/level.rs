@@ -8,7 +8,7 @@
 //! before it logs a command. Only versions before 0.4.0 logged commands at the initial level. Their
 //! rules are not implemented here, so such *obsolete commands* are never applied.
 //!
-//! Not here: what the levels mean (`wire::upgrade`), when they are raised (docs/design/0041).
+//! Not here: what the levels mean (`wire::cluster::upgrade`), when they are raised (docs/design/0041).
 
 use std::borrow::Borrow;
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
 use raft::{GetEntriesContext, RaftLog, Storage};
 use store::StoreError;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::upgrade::FeatureLevel;
 
 use crate::entry::leader_id::leader_of;
 

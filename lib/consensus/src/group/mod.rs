@@ -20,15 +20,15 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use platform::scan::{ScanShare, ScanSpeed};
+use platform::database::scan::{ScanShare, ScanSpeed};
 use platform::watch;
 use store::{ReadView, SnapshotSource, StoreError, check_tables};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
-use wire::group::{GroupInfo, Member, MemberRole, MembershipChange, RecoveryInfo};
+use wire::cluster::group::{GroupInfo, Member, MemberRole, MembershipChange, RecoveryInfo};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use crate::backup;
 use crate::config::GroupConfig;

@@ -24,7 +24,7 @@ use raft::RawNode;
 use raft::eraftpb::HardState;
 use store::{AppliedProgress, Protection, STATE, SpaceReserve, StateFile};
 use tokio::sync::mpsc;
-use wire::upgrade::FeatureLevel;
+use wire::cluster::upgrade::FeatureLevel;
 
 use super::scrubber::StateScrubber;
 use super::{Group, GroupInner};

@@ -14,8 +14,8 @@
 //!
 //! Not here: when a rebuild is tried (see `prepare`), how the backup is kept (see `backup`).
 
+use platform::database::pages::{Commit, ReadFrom};
 use platform::disk::{OpenMode, is_process_error};
-use platform::pages::{Commit, ReadFrom};
 use store::{
     AppliedProgress, Marker, REBUILD_DONE, REBUILD_WANTED, ReceivedSnapshot, STATE_NEW, STATE_RUNS,
     SnapshotError, remove_if_present, with_causes,

@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use platform::pages::{ReadFrom, Walk};
-use platform::scan::ScanSpeed;
+use platform::database::pages::{ReadFrom, Walk};
+use platform::database::scan::ScanSpeed;
 use platform::worker::{Progress, Spec, Worker};
 use store::{Marker, PinnedCheckpoint, SCRUB_DONE, SnapshotError, StoreError, Table, with_causes};
 use wire::clock::{self, UnixMs};

@@ -10,10 +10,12 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use platform::scan::ScanSpeed;
+use platform::database::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
-use wire::recovery::{GroupReply, GroupRequest, LogCursor, Position, ShowStamps, StampVerdict};
+use wire::cluster::recovery::{
+    GroupReply, GroupRequest, LogCursor, Position, ShowStamps, StampVerdict,
+};
 use wire::status::{Failure, Status};
 
 use super::Group;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use wire::clock::steady_ns;
-use wire::group::Member;
+use wire::cluster::group::Member;
 
 use crate::peer::{Lane, PeerTransport};
 use crate::protocol::packet::{PacketHead, TermCheck, encode};

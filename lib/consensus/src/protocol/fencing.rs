@@ -30,7 +30,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use wire::group::Member;
+use wire::cluster::group::Member;
 use wire::host::HostPort;
 
 /// Ticks without an answer after which an address counts as silent: a second.

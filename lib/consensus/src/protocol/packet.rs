@@ -16,9 +16,9 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wire::group::Member;
+use wire::cluster::group::Member;
+use wire::cluster::recovery::Position;
 use wire::message_pack;
-use wire::recovery::Position;
 
 /// The format of packets.
 const PACKET_FORMAT: u32 = 1;

@@ -24,8 +24,8 @@ use std::sync::Arc;
 use platform::disk::{BlockFile, DiskIo};
 use uuid::Uuid;
 use wire::clock::UnixMs;
-use wire::group::Member;
-use wire::recovery::{Era, LogCursor, Position};
+use wire::cluster::group::Member;
+use wire::cluster::recovery::{Era, LogCursor, Position};
 
 use self::sources::{Base, LogRange, MachineFacts};
 use crate::config::GroupConfig;

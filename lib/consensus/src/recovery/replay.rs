@@ -11,8 +11,8 @@ use store::{
     AppliedProgress, MemberRoles, ReceiverSlot, STATE, STATE_NEW, SnapshotError, SnapshotReceiver,
     StateConfig, StateFile, StoreError,
 };
-use wire::recovery::{Era, Position};
-use wire::upgrade::FeatureLevel;
+use wire::cluster::recovery::{Era, Position};
+use wire::cluster::upgrade::FeatureLevel;
 
 use super::RecoveryPlan;
 use super::sources::BaseFile;

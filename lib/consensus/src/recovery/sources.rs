@@ -14,8 +14,8 @@ use store::{
 };
 use uuid::Uuid;
 use wire::clock::UnixMs;
-use wire::group::Member;
-use wire::recovery::{LogCursor, Position};
+use wire::cluster::group::Member;
+use wire::cluster::recovery::{LogCursor, Position};
 
 use crate::backup::SnapshotReader;
 use crate::backup::files::{BackupFile, ENTRIES, SNAPSHOT};

@@ -5,7 +5,7 @@ use consensus::{
     ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError,
 };
 use store::Rows;
-use wire::group::{MemberRole, MembershipChange};
+use wire::cluster::group::{MemberRole, MembershipChange};
 
 use crate::common::net::{TestCluster, member};
 use crate::common::{REGISTER, Registers, survey};
@@ -622,10 +622,11 @@ async fn a_difference_that_no_majority_settles_is_told_by_both() {
 #[tokio::test]
 async fn a_deposed_leader_raises_no_alarm_about_a_newer_stamp() {
     use consensus::GroupService;
-    use wire::recovery::{GroupReply, GroupRequest, ShowStamps};
+    use wire::cluster::recovery::{GroupReply, GroupRequest, ShowStamps};
 
-    let net =
-        TestCluster::with(3, |config| config.first_level = wire::upgrade::FeatureLevel::newest());
+    let net = TestCluster::with(3, |config| {
+        config.first_level = wire::cluster::upgrade::FeatureLevel::newest()
+    });
     let old = net.leader().await;
     set(&net, &old, "a", "old").await.unwrap();
     let rest = others(&[1, 2, 3], id(&old));

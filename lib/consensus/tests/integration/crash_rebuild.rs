@@ -16,8 +16,8 @@ use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use platform::task;
 use store::Rows;
-use wire::group::{ProtectionInfo, ProtectionState};
-use wire::recovery::{DiskOffer, GroupReply, GroupRequest, ShowStamps};
+use wire::cluster::group::{ProtectionInfo, ProtectionState};
+use wire::cluster::recovery::{DiskOffer, GroupReply, GroupRequest, ShowStamps};
 
 use crate::common::{COUNTER, REGISTER, Registers, propose, read, recover, survey};
 
@@ -36,7 +36,7 @@ fn config(disk: &SimulatedDisk) -> GroupConfig {
     GroupConfig {
         backup: Some(backup).filter(|dir| backup_end(dir, cluster_id).is_some()),
         stamps: Some(Arc::default()),
-        first_level: wire::upgrade::FeatureLevel::newest(),
+        first_level: wire::cluster::upgrade::FeatureLevel::newest(),
         log_segment_bytes: 128 << 10,
         cache_bytes: 1 << 20,
         checkpoint_interval: Duration::from_secs(3600),

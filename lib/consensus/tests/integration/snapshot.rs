@@ -13,9 +13,9 @@ use futures_util::{StreamExt, stream};
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use store::{Rows, SnapshotError};
-use wire::group::{Member, MemberRole, MembershipChange};
+use wire::cluster::group::{Member, MemberRole, MembershipChange};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use crate::common::net::{SnapshotFault, TestCluster, member};
 use crate::common::{REGISTER, Registers, recover, survey};
@@ -358,7 +358,7 @@ async fn a_lost_voter_is_replaced_by_a_new_one() {
 
 /// Returns the bytes of a replica's backup.
 async fn backup_of(group: &Group<Registers>) -> Vec<u8> {
-    let pieces = group.backup(platform::scan::ScanSpeed::Full).map(Result::unwrap);
+    let pieces = group.backup(platform::database::scan::ScanSpeed::Full).map(Result::unwrap);
     pieces.collect::<Vec<_>>().await.concat()
 }
 

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::support::{key, listen, member};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::failover::Routing;
@@ -24,21 +23,23 @@ use peers::{HttpPeers, peer_router};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
-use wire::block::{BlockClaim, BlockOperation, BlockToken, Replication, TokenKey};
-use wire::chunk::{BlockDigest, ChunkRun};
 use wire::clock::{Clock, SystemClock, UnixMs};
+use wire::cluster::recovery::{NodeReply, NodeRequest, SurveyNode};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
 use wire::gateway::{ExplainRefusal, GatewayReply, GatewayRequest};
-use wire::health::ProbedDisks;
 use wire::host::HostPort;
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, OmGroupId, SessionId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::om::{OmReply, OmRequest, OpenSession};
-use wire::recovery::{NodeReply, NodeRequest, SurveyNode};
 use wire::scm::{ListRetirable, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::{BlockClaim, BlockOperation, BlockToken, Replication, TokenKey};
+use wire::storage::chunk::{BlockDigest, ChunkRun};
+use wire::storage::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::storage::health::ProbedDisks;
+
+use crate::support::{key, listen, member};
 
 /// All services in one. It counts the calls that reach them.
 #[derive(Default)]
@@ -192,7 +193,7 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
                 container: ContainerId(1),
                 generation: Generation(1),
                 token,
-                scope: wire::datanode::FetchScope::Replica,
+                scope: wire::storage::datanode::FetchScope::Replica,
             };
             drop(datanode.fetch_replica(request).await);
         }

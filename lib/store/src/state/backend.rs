@@ -6,7 +6,7 @@
 //! first written, from the reserve if the disk has nothing left. So redb never gets this error,
 //! which it cannot handle, while admission works.
 //!
-//! redb never sees a damaged page (see `platform::pages`), except for a leaf whose rows can still
+//! redb never sees a damaged page (see `platform::database::pages`), except for a leaf whose rows can still
 //! be told apart, where each row's checksum decides. Damage that is found while the state is opened
 //! refuses the start. Later it ends the process, because redb cannot continue after the error, and
 //! the next start rebuilds the file or says what to do (see `health`).
@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use metrics::{Counter, counter};
 use parking_lot::Mutex;
+use platform::database::pages::{DamagedPage, PageChecks};
 use platform::disk::BlockFile;
 use platform::fence::OutOfService;
-use platform::pages::{DamagedPage, PageChecks};
 use redb::StorageBackend;
 
 use crate::abort::fatal_below_redb;

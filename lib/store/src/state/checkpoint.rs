@@ -10,9 +10,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use platform::database::pages::{Commit, DamagedPage, Finding, ReadFrom, Walk};
+use platform::database::scan::ScanSpeed;
 use platform::disk::is_process_error;
-use platform::pages::{Commit, DamagedPage, Finding, ReadFrom, Walk};
-use platform::scan::ScanSpeed;
 
 use super::{STATE, StateDb, StateFile};
 use crate::error::{SnapshotError, StateFileError, StoreError};

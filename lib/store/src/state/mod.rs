@@ -35,16 +35,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use platform::database::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
+use platform::database::read_ahead::{self, ReadAhead};
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 use platform::machine::Aborted;
-use platform::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
-use platform::read_ahead::{self, ReadAhead};
 use redb::{Database, DatabaseError, WriteTransaction};
 use serde::Deserialize;
-use wire::group::Member;
+use wire::cluster::group::Member;
+use wire::cluster::recovery::LogCursor;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::message_pack;
-use wire::recovery::LogCursor;
-use wire::upgrade::FeatureLevel;
 
 use self::backend::StateBackend;
 use crate::error::{StateFileError, StoreError, io_error};
@@ -1241,7 +1241,7 @@ mod tests {
             installed: false,
             members: vec![member()],
             former: vec![7],
-            position: wire::recovery::Position::default(),
+            position: wire::cluster::recovery::Position::default(),
         };
 
         let bytes = message_pack::encode(&row);

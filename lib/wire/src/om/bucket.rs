@@ -1,6 +1,6 @@
 //! S3's buckets. They are all in volume `s3v`.
 //!
-//! Not here: volumes, and buckets of other volumes ([`crate::operator`]).
+//! Not here: volumes, and buckets of other volumes ([`crate::scm::operator`]).
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use super::{
     NOTIFICATION, ObjectLock, REPLICATION, SNAPSHOT_LINK, SnapshotName, SnapshotSchedule, UserId,
     UserInfo, Versioning, WATCHED, WriteContext,
 };
-use crate::block::Replication;
 use crate::clock::UnixMs;
 use crate::ids::BucketId;
 use crate::names::BucketName;
-use crate::version_id::VersionIdKey;
+use crate::object::version_id::VersionIdKey;
+use crate::storage::block::Replication;
 
 /// The bucket that a call is about. The versions tell OM whether the caller has current data.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

@@ -25,7 +25,7 @@ const KIND_BYTES_MAX: usize = 32;
 pub struct ConfigKind(Cow<'static, str>);
 
 /// The kind of the document with the bucket's lifecycle rules: a
-/// [`Lifecycle`](crate::lifecycle::Lifecycle).
+/// [`Lifecycle`](crate::object::lifecycle::Lifecycle).
 pub static LIFECYCLE: ConfigKind = ConfigKind::from_static("lifecycle");
 
 /// The kind of the document that a bucket has while the operator blocks it. It is empty.

@@ -5,7 +5,7 @@
 //! another key: the client's own or an *encryption key* of OM. The material of encryption keys
 //! never leaves OM.
 //!
-//! Not here: how bytes are encrypted (gateway), where they are stored ([`crate::segments`]).
+//! Not here: how bytes are encrypted (gateway), where they are stored ([`crate::om::segments`]).
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;

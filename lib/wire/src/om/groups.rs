@@ -3,7 +3,7 @@
 //! Group 0 has the accounts, the list of groups, and the *directory*, which has an entry for every
 //! bucket of the other groups. These call group 0, and it calls none of them.
 //!
-//! Not here: which group answers a call (`route`), the Raft members of a group ([`crate::group`]).
+//! Not here: which group answers a call (`route`), the Raft members of a group ([`crate::cluster::group`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use super::encryption::{DataKey, OpenDataKey, SealDataKey};
 use super::rejection::Rejection;
 use super::user::{Authority, UserInfo};
 use crate::clock::UnixMs;
+use crate::cluster::recovery::OmEra;
+use crate::cluster::upgrade::FeatureLevel;
 use crate::host::HostPort;
 use crate::ids::{BucketId, OmGroupId};
 use crate::names::{BucketName, VolumeName};
-use crate::recovery::OmEra;
 use crate::status::Failure;
-use crate::upgrade::FeatureLevel;
 
 /// The maximum number of nodes of a group.
 pub const GROUP_NODES_MAX: usize = 5;

@@ -15,10 +15,10 @@ use super::{
     Authority, BucketRef, ConfigKind, DataKeyHolder, KeyAttributes, KeyHead, KeySettings,
     StorageClass, TokenSession, UserId, WriteContext,
 };
-use crate::checksum::Etag;
 use crate::clock::UnixMs;
 use crate::ids::{BucketId, OmGroupId, SubscriptionId};
 use crate::names::{BucketName, KeyName};
+use crate::object::checksum::Etag;
 
 /// The kind of the document with a bucket's notification rules, as XML.
 pub static NOTIFICATION: ConfigKind = ConfigKind::from_static("notification");

@@ -9,12 +9,12 @@ use super::{
     Acl, BucketRef, Encryption, KeySettings, ObservedVersion, REPLICA_METADATA, Rejection,
     ReplicationStatus, Retention, UserId, VersionName, WriteContext, is_copy_mark,
 };
-use crate::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
-use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use crate::clock::UnixMs;
 use crate::ids::{BucketId, VersionId, WriteId};
 use crate::names::KeyName;
-use crate::storage_class::StorageClass;
+use crate::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
+use crate::object::storage_class::StorageClass;
+use crate::storage::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 
 /// What a listing shows of a key. It can be decoded without the rest of the key's row.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

@@ -4,7 +4,7 @@
 //! same answer. Calls about a bucket have a [`BucketRef`]. The gateway checks permissions with
 //! cached data, and OM refuses the call if that data is outdated.
 //!
-//! Not here: operators' other requests ([`crate::operator`]), commands in the Raft log (meta's
+//! Not here: operators' other requests ([`crate::scm::operator`]), commands in the Raft log (meta's
 //! `command`), the layout of rows (meta's `schema`).
 
 mod account;
@@ -20,9 +20,11 @@ mod key;
 mod listing;
 mod multipart;
 mod operations;
+pub mod operator;
 mod policy;
 mod rejection;
 mod route;
+pub mod segments;
 mod session;
 mod snapshot;
 mod target;
@@ -53,31 +55,30 @@ pub use token::*;
 pub use user::*;
 pub use version::*;
 
+pub use crate::object::storage_class::StorageClass;
 pub use crate::secret::Secret;
-pub use crate::storage_class::StorageClass;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use crate::block::{BlockToken, ContainerLocation, Replication};
 use crate::call::service_calls;
-use crate::erasure::{GetWriteCoding, WriteCoding};
-use crate::group::{GroupInfo, MembershipChange};
+use crate::cluster::group::{GetGroup, GroupInfo, MembershipChange, TransferLeadership};
+use crate::cluster::recovery::{GroupReply, GroupRequest};
+use crate::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 use crate::ids::{OmGroupId, SessionId, WriteId};
 use crate::names::BucketName;
-use crate::operator::{
-    ContainerKeys, DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, GetGroup, GetLifecycle,
+use crate::om::operator::{
+    ContainerKeys, DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, GetLifecycle,
     GetLifecyclePaused, GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview, LifecycleStatus,
     ListContainerKeys, ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes,
-    NamespaceBucket, OmOverview, PreviewLifecycle, Quota, TimeConfirmed, TransferLeadership,
-    VolumeInfo, WhereKey,
+    NamespaceBucket, OmOverview, PreviewLifecycle, Quota, TimeConfirmed, VolumeInfo, WhereKey,
 };
-use crate::reconcile::{
+use crate::storage::block::{BlockToken, ContainerLocation, Replication};
+use crate::storage::erasure::{GetWriteCoding, WriteCoding};
+use crate::storage::reconcile::{
     ConfirmRestore, GetReconciliation, HoldDeletion, OpenStore, ReconcileContainers,
     ReconciliationStatus, StartReconciliation,
 };
-use crate::recovery::{GroupReply, GroupRequest};
-use crate::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 
 service_calls! {
     /// A request to OM and the type of its answer.

@@ -7,12 +7,12 @@ use super::{
     BucketRef, Encryption, GivenTime, KeyAttributes, KeySettings, UserInfo, VersionName,
     WriteCondition, WriteContext,
 };
-use crate::block::{BlockEntry, Replication};
-use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use crate::clock::UnixMs;
 use crate::ids::{VersionId, WriteId};
 use crate::names::KeyName;
-use crate::storage_class::StorageClass;
+use crate::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
+use crate::object::storage_class::StorageClass;
+use crate::storage::block::{BlockEntry, Replication};
 
 /// Creates an upload (CreateMultipartUpload). Its id is the write id of `context`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BucketInfo, DeleteMarker, IamErrorKind, SnapshotKind, SnapshotName, UserId};
-use crate::checksum::{ChecksumAlgorithm, Etag};
 use crate::ids::{BlockId, OmGroupId};
+use crate::object::checksum::{ChecksumAlgorithm, Etag};
 
 /// Why OM refused a request. Every replica computes the same answer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

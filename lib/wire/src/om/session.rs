@@ -7,11 +7,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::{BlockToken, Pipeline, Replication};
 use crate::host::HostPort;
 use crate::ids::{
     BlockId, ContainerId, DatanodeId, Generation, LoanId, LocalId, OmGroupId, SessionId, WriteId,
 };
+use crate::storage::block::{BlockToken, Pipeline, Replication};
 
 /// The session that sends a command, and the command's number. A repeat with the
 /// same numbers gets the same answer.

@@ -5,7 +5,7 @@
 //! deletion adds a *delete marker*. The version with the id `null` is the one that was written
 //! before versioning was enabled or while it was suspended. A key has at most one.
 //!
-//! Not here: ids as clients see them ([`crate::version_id`]).
+//! Not here: ids as clients see them ([`crate::object::version_id`]).
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use super::{Acl, BucketRef, KeyHead, UserId, WriteContext};
 use crate::clock::UnixMs;
 use crate::ids::{VersionId, VersionOrder};
 use crate::names::KeyName;
-use crate::version_id::VersionIdKey;
+use crate::object::version_id::VersionIdKey;
 
 /// The versioning of a bucket on which it was set at least once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

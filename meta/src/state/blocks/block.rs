@@ -18,10 +18,10 @@
 //! Not here: when a freed block leaves OM (see `deletion`).
 
 use store::{Rows, StoreError};
-use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, VersionId, WriteId};
 use wire::names::KeyName;
 use wire::om::KeyCommitted;
+use wire::storage::block::BlockEntry;
 
 use crate::state::blocks::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key,

@@ -25,9 +25,9 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
-use wire::block::BlockEntry;
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, WriteId};
+use wire::storage::block::BlockEntry;
 
 use crate::state::apply::Apply;
 use crate::state::blocks::block;

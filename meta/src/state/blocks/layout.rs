@@ -10,11 +10,11 @@
 use std::ops::ControlFlow;
 
 use store::{Rows, StoreError};
-use wire::block::BlockEntry;
 use wire::ids::WriteId;
 use wire::limits::{COMMIT_BLOCKS_MAX, LAYOUT_ROW_BYTES, ROW_BLOCKS_MAX};
 use wire::message_pack;
 use wire::om::Rejection;
+use wire::storage::block::BlockEntry;
 
 use crate::state::blocks::schema::{Data, LAYOUT, LayoutItem, layout_row_key};
 use crate::state::encoding::{corrupt, decode};

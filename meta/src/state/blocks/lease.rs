@@ -15,9 +15,9 @@ use std::ops::ControlFlow;
 use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use store::{ReadView, Rows, StoreError};
-use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId};
 use wire::scm::Lease;
+use wire::storage::block::Replication;
 
 use crate::state::apply::Apply;
 use crate::state::blocks::schema::{BLOCK, LEASE, LOAN, LeaseRow, RETIRED, RetiredRow};

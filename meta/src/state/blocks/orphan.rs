@@ -18,7 +18,7 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use store::{Rows, StoreError};
 use wire::ids::{BlockId, ContainerId, LeaseId, LocalId};
-use wire::reconcile::ORPHAN_CANDIDATES_MAX;
+use wire::storage::reconcile::ORPHAN_CANDIDATES_MAX;
 
 use crate::state::apply::Apply;
 use crate::state::blocks::schema::{BLOCK, LEASE, LOAN, LeaseRow, LoanRow};

@@ -5,13 +5,13 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::Table;
-use wire::block::{BlockEntry, Pipeline};
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{
     BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId, WriteId,
 };
 use wire::names::KeyName;
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::{BlockEntry, Pipeline};
 
 /// write id, first byte -> [`LayoutItem`]s.
 pub(crate) const LAYOUT: Table = Table::new(6, "layout");

@@ -21,19 +21,18 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use store::{Rows, StoreError};
-use wire::block::Replication;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::BucketId;
 use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
+use wire::object::version_id::VersionIdKey;
 use wire::om::{
     BucketInfo, BucketPage, BucketRef, BucketSettings, CLONE_OF, CreateBucket, GetBucket,
     HAS_SNAPSHOTS, LIFECYCLE, ListBuckets, NOTIFICATION, NewBucketOptions, ObjectLock, QuotaUnit,
-    REPLICATION, Rejection, SNAPSHOT_LINK, SetBucketVersioning, SetObjectLock, UserId, UserInfo,
-    Versioning, WATCHED, WriteContext,
+    REPLICATION, Rejection, SNAPSHOT_LINK, SetBucketVersioning, SetDefaultReplication,
+    SetObjectLock, UserId, UserInfo, Versioning, WATCHED, WriteContext,
 };
-use wire::operator::SetDefaultReplication;
-use wire::upgrade::FeatureLevel;
-use wire::version_id::VersionIdKey;
+use wire::storage::block::Replication;
 
 use crate::state::apply::{Apply, DirectCall};
 use crate::state::buckets::metadata_usage::{self, Purpose, Resource};
@@ -445,7 +444,7 @@ impl DirectCall for SetDefaultReplication {}
 
 fn set_defaults(
     txn: &mut Txn<'_, '_>,
-    replication: wire::block::Replication,
+    replication: wire::storage::block::Replication,
 ) -> Result<(), StoreError> {
     let before = txn.row::<DefaultsRow>(META, META_DEFAULTS)?;
     let DefaultsRow { replication: now, version, .. } = before.unwrap_or_default();

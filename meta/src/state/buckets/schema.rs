@@ -6,13 +6,13 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use store::Table;
-use wire::block::Replication;
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BucketId, SnapshotId};
 use wire::names::{BucketName, VolumeName};
+use wire::om::operator::Quota;
 use wire::om::{BucketInfo, BucketSettings, ConfigKind, SnapshotInfo, UserId, UserInfo};
-use wire::operator::Quota;
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::Replication;
 
 use crate::state::ClusterSettings;
 

@@ -6,9 +6,9 @@
 
 use store::{Rows, StoreError};
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BucketId, SnapshotId};
 use wire::om::{Rejection, SnapshotInfo, SnapshotKind, SnapshotName, SnapshotSchedule};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::buckets::schema::{
     PREIMAGE, SCHEDULE, SNAPSHOT, SNAPSHOT_COUNT, SWEEP, SnapshotRow, SweepRow, UsageRow,

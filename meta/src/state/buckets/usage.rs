@@ -14,11 +14,11 @@
 use std::collections::BTreeMap;
 
 use store::{Rows, StoreError, WriteBatch};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BucketId, OmGroupId};
 use wire::names::S3_VOLUME;
+use wire::om::operator::Quota;
 use wire::om::{AccountQuota, QuotaUnit, Rejection, UserId, account_id};
-use wire::operator::Quota;
-use wire::upgrade::FeatureLevel;
 
 use crate::state::buckets::schema::{FootprintRow, METADATA_USAGE, USAGE, UsageRow};
 use crate::state::buckets::{cross_group, volume};

@@ -12,8 +12,8 @@ use std::ops::ControlFlow;
 use consensus::Priority;
 use store::{Rows, StoreError};
 use wire::names::{S3_VOLUME, VolumeName};
-use wire::om::{QuotaUnit, Rejection, UserId};
-use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, VolumeInfo};
+use wire::om::operator::{ListVolumes, Quota, VolumeInfo};
+use wire::om::{CreateVolume, DeleteVolume, QuotaUnit, Rejection, SetVolume, UserId};
 
 use crate::state::apply::{Apply, DirectCall};
 use crate::state::buckets::cross_group;

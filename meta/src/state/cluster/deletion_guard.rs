@@ -4,7 +4,7 @@
 //! Not here: setting and clearing them (see `restored`).
 
 use store::{Rows, StoreError};
-use wire::reconcile::OrphanHold;
+use wire::storage::reconcile::OrphanHold;
 
 use crate::state::RowsExt;
 use crate::state::cluster::schema::{

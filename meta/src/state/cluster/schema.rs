@@ -7,13 +7,13 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 use store::Table;
-use wire::block::Replication;
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::host::HostPort;
 use wire::ids::{
     BlockId, BucketId, ContainerId, LocalId, OmGroupId, SessionId, SubscriptionId, WriteId,
 };
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::Replication;
 
 use crate::state::encoding::ordinal_row_key;
 
@@ -48,7 +48,7 @@ pub(crate) const META_FIRST_COUNTED_SNAPSHOT: &[u8] = b"first_counted_snapshot";
 pub(crate) const META_HANDOVER: &[u8] = b"handover";
 /// The number of the last batch handed to SCM.
 pub(crate) const META_HANDOVER_BATCH: &[u8] = b"handover_batch";
-/// The [`wire::version_id::VersionIdKey`] of the cluster, from the first command that versions a
+/// The [`wire::object::version_id::VersionIdKey`] of the cluster, from the first command that versions a
 /// bucket. Every versioned bucket has a copy.
 pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 

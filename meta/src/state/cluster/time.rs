@@ -12,7 +12,7 @@
 use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
-use wire::operator::ConfirmTime;
+use wire::om::ConfirmTime;
 
 use crate::state::apply::Apply;
 use crate::state::cluster::schema::ClockRow;

@@ -13,8 +13,8 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::om::{KeyOrigin, Rejection, UserId, UserInfo, UserName, account_id};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::apply::Apply;
 use crate::state::cluster::schema::{META, META_ACCESS_VERSION, META_JOIN_TOKENS, META_ROOT_KEY};

@@ -169,11 +169,11 @@ mod tests {
     use serde_bytes::ByteBuf;
     use wire::ids::{LeaseId, WriteId};
     use wire::names::KeyName;
+    use wire::om::segments::stored_bytes;
     use wire::om::{
         CopyKey, CreateBucket, CreateUpload, DataKeyHolder, Encryption, KeyAttributes,
         StorageClass, WriteCondition, WriteContext,
     };
-    use wire::segments::stored_bytes;
 
     use super::*;
     use crate::state::Reply;
@@ -281,7 +281,7 @@ mod tests {
             condition: WriteCondition::None,
             owner: user("root").id,
             storage_class: StorageClass::Standard,
-            replication: wire::block::Replication::One,
+            replication: wire::storage::block::Replication::One,
             attributes,
             options: Default::default(),
         };
@@ -296,7 +296,7 @@ mod tests {
             key: KeyName::new("parts").unwrap(),
             owner: user("root"),
             storage_class: StorageClass::Standard,
-            replication: wire::block::Replication::One,
+            replication: wire::storage::block::Replication::One,
             attributes,
             checksum: None,
             options: Default::default(),

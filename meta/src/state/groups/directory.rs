@@ -14,14 +14,15 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
+use wire::cluster::recovery::OmEra;
 use wire::ids::{BucketId, WriteId};
 use wire::names::{BucketName, VolumeName};
+use wire::om::operator::Quota;
 use wire::om::{
     AccessCheck, BLOCKED, BucketInfo, ChangeSnapshots, CorrectDirectory, CreateBucket,
-    CreateVolume, DirectoryEntry, KeyOrigin, Rejection, ReserveName, StoreState, WriteContext,
+    CreateNamespaceBucket, CreateVolume, DirectoryEntry, KeyOrigin, Rejection, ReserveName,
+    StoreState, WriteContext,
 };
-use wire::operator::{CreateNamespaceBucket, Quota};
-use wire::recovery::OmEra;
 
 use crate::state::apply::Apply;
 use crate::state::buckets::schema::{BUCKET, BUCKET_ID, BucketRow, bucket_row_key};

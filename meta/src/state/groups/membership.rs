@@ -10,11 +10,11 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError, WriteBatch};
+use wire::cluster::recovery::OmEra;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::names::{S3_VOLUME, VolumeName};
 use wire::om::{ChangeOmGroups, FOUNDING_RAFT_IDS, GROUP_NODES_MAX, OmGroupRecord, Rejection};
-use wire::recovery::OmEra;
 
 use crate::state::apply::Apply;
 use crate::state::buckets::cross_group::{

@@ -12,14 +12,14 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError, Table};
-use wire::block::Replication;
 use wire::ids::OmGroupId;
 use wire::names::VolumeName;
+use wire::om::operator::Quota;
 use wire::om::{
     AccountQuota, PauseLifecycle, SetDefaultReplication, SharedRowKind, SharedRowPage, StoreState,
     UsedBytes, UserId,
 };
-use wire::operator::Quota;
+use wire::storage::block::Replication;
 
 use crate::state::apply::Apply;
 use crate::state::buckets::cross_group::UsedElsewhereRow;

@@ -11,12 +11,14 @@ use std::ops::ControlFlow;
 use consensus::Priority;
 use store::{Rows, StoreError};
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, WriteId};
+use wire::limits::PAGE_MAX;
 use wire::names::{BucketName, KeyName, VolumeName};
-use wire::om::{Rejection, UserId, UserInfo};
-use wire::operator::{
-    BucketGroup, ContainerKey, ContainerKeys, CreateNamespaceBucket, DeleteNamespaceBucket,
-    HiddenUsage, KeyOfBlock, ListContainerKeys, ListNamespaceBuckets, NamespaceBucket, PAGE_MAX,
-    Quota, SetBucketQuota,
+use wire::om::operator::{
+    BucketGroup, ContainerKey, ContainerKeys, HiddenUsage, KeyOfBlock, ListContainerKeys,
+    ListNamespaceBuckets, NamespaceBucket, Quota,
+};
+use wire::om::{
+    CreateNamespaceBucket, DeleteNamespaceBucket, Rejection, SetBucketQuota, UserId, UserInfo,
 };
 
 use crate::state::apply::{Apply, DirectCall};

@@ -6,7 +6,7 @@
 //! Not here: checksums of bytes (the gateway computes them).
 
 use md5::{Digest, Md5};
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Hasher};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Hasher};
 
 /// What a part contributes: its size and its full checksums.
 pub(crate) struct PartChecksums<'a> {

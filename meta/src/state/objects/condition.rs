@@ -22,7 +22,7 @@ pub(crate) fn check(condition: &WriteCondition, current: Option<&KeyRow>) -> Res
 
 #[cfg(test)]
 mod tests {
-    use wire::checksum::Etag;
+    use wire::object::checksum::Etag;
 
     use super::*;
 

@@ -8,13 +8,13 @@
 //! listings (see `listing`).
 
 use consensus::Priority;
-use wire::block::BlockEntry;
 use wire::ids::{SessionId, WriteId};
 use wire::names::KeyName;
+use wire::om::segments::stored_bytes;
 use wire::om::{
     CommitKey, DeleteKeys, Encryption, KeyCommitted, KeyHead, KeysDeleted, Rejection, WriteContext,
 };
-use wire::segments::stored_bytes;
+use wire::storage::block::BlockEntry;
 
 use crate::state::apply::Apply;
 use crate::state::blocks::layout::{self, check_entries};

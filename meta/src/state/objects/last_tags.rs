@@ -20,10 +20,10 @@
 
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 use wire::om::Rejection;
-use wire::upgrade::FeatureLevel;
 
 use crate::state::objects::schema::{
     FORMER_NAMES, KeyRow, LAST_TAGS, LastTagsRow, REFCOUNT, VERSION, VersionRow, refcount_row_key,

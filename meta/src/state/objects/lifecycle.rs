@@ -13,24 +13,25 @@
 //! A damaged row is skipped. Nothing below it is found too early: fewer versions are counted
 //! than there are, and a delete marker above it stays, because its removal needs the damaged row.
 //!
-//! Not here: what the rules say ([`wire::lifecycle`]), removing what was found (the worker).
+//! Not here: what the rules say ([`wire::object::lifecycle`]), removing what was found (the worker).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use consensus::Priority;
-use platform::scan::StepDeadline;
+use platform::database::scan::StepDeadline;
 use serde::{Deserialize, Serialize};
 use store::{Rows, StoreError, Table};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionOrder, WriteId};
-use wire::lifecycle::{Day, Expiration, Lifecycle, LifecycleSubject, Rule, RuleDue, VersionAge};
 use wire::names::KeyName;
-use wire::om::{
-    BucketRef, DeleteMarker, EventType, KeySettings, ObservedVersion, StorageClass, VersionName,
-    WriteCondition,
+use wire::object::lifecycle::{
+    Day, Expiration, Lifecycle, LifecycleSubject, Rule, RuleDue, VersionAge,
 };
-use wire::operator::PauseLifecycle;
+use wire::om::{
+    BucketRef, DeleteMarker, EventType, KeySettings, ObservedVersion, PauseLifecycle, StorageClass,
+    VersionName, WriteCondition,
+};
 
 use crate::state::apply::{Apply, DirectCall};
 use crate::state::buckets::{bucket, cross_group};

@@ -24,11 +24,11 @@ use consensus::Priority;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, WriteId};
 use wire::limits::{PART_BYTES_MIN, PART_CHECKSUM_BYTES_MAX, PARTS_MAX};
 use wire::names::KeyName;
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::om::{
     AbortUpload, CommitPart, CompleteUpload, CompletedPart, CreateUpload, KeyCommitted, KeyHead,
     ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName, WriteContext,

@@ -1,7 +1,7 @@
 //! A rename is a copy and a deletion in one command, so no reader sees both names or neither.
 
+use wire::cluster::upgrade::FeatureLevel;
 use wire::om::{KeyCommitted, Rejection, RenameKey, WriteCondition, WriteContext};
-use wire::upgrade::FeatureLevel;
 
 use crate::state::apply::{Apply, DirectCall};
 use crate::state::buckets::schema::UsageRow;

@@ -10,18 +10,18 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::{StoreError, Table};
-use wire::block::{BlockEntry, Replication};
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BucketId, SnapshotId, VersionId, VersionOrder, WriteId};
 use wire::message_pack;
 use wire::names::{BucketName, KeyName};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
+use wire::om::operator::LifecycleCounts;
 use wire::om::{
     DeleteMarker, KeyAttributes, KeyHead, KeyInfo, KeySettings, ObservedVersion, PartInfo, PartRun,
     RenameReceipt, StorageClass, UploadCompleted, UploadInfo, UploadOptions, UserInfo, VersionName,
 };
-use wire::operator::LifecycleCounts;
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::{BlockEntry, Replication};
 
 use crate::state::blocks::schema::{Data, LayoutItem, PartLayout};
 use crate::state::encoding::{ESCAPE_END, corrupt, decode, escape};

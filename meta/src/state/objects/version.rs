@@ -29,13 +29,13 @@ use std::ops::ControlFlow;
 
 use store::{Rows, StoreError};
 use wire::clock::UnixMs;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{BlockId, BucketId, VersionId, VersionOrder};
 use wire::names::KeyName;
 use wire::om::{
     CHANGE_DETAILS_BYTES_MAX, ChangeSource, DeleteMarker, DeletedVersion, EventType, GivenTime,
     ObjectDetails, Rejection, ReplicationStatus, UserId, VersionName, Versioning, WriteCondition,
 };
-use wire::upgrade::FeatureLevel;
 
 use crate::state::blocks::deletion;
 use crate::state::blocks::schema::Data;

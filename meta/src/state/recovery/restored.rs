@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use store::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
 use wire::ids::LeaseId;
-use wire::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
+use wire::storage::reconcile::{ConfirmRestore, HoldDeletion, OpenStore};
 
 use crate::state::apply::{Apply, DirectCall};
 use crate::state::blocks::lease::EndLeases;

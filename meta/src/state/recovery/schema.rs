@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use wire::ids::{ContainerId, VersionId};
-use wire::reconcile::ReconciliationPass;
+use wire::storage::reconcile::ReconciliationPass;
 
 /// How far reconciliation has come, so that it continues there after a start or under a new leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,27 +9,25 @@ use std::fmt::Write;
 
 use serde_bytes::ByteBuf;
 use store::Rows;
-use wire::block::Replication;
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::{
     BucketId, ContainerId, LeaseId, LoanId, LocalId, SessionId, VersionId, VersionOrder, WriteId,
 };
 use wire::limits::PART_BYTES_MIN;
 use wire::message_pack;
 use wire::names::{BucketName, KeyName};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
+use wire::object::version_id::VersionIdKey;
+use wire::om::operator::{LifecycleCounts, Quota};
 use wire::om::{
     AbortUpload, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
-    CopyOptions, CreateBucket, CreateUpload, DataKeyHolder, DeleteBucket, DeleteBucketConfig,
-    DeleteKeys, DeletedVersion, Encryption, EncryptionKeyChange, KeyAttributes, KeyOrigin,
-    ObjectLock, ObservedVersion, PutBucketConfig, ReleaseBlocks, RetentionMode, RetentionPeriod,
-    SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, VersionName,
-    WriteCondition, WriteContext,
+    CopyOptions, CreateBucket, CreateNamespaceBucket, CreateUpload, CreateVolume, DataKeyHolder,
+    DeleteBucket, DeleteBucketConfig, DeleteKeys, DeleteNamespaceBucket, DeleteVolume,
+    DeletedVersion, Encryption, EncryptionKeyChange, KeyAttributes, KeyOrigin, ObjectLock,
+    ObservedVersion, PauseLifecycle, PutBucketConfig, ReleaseBlocks, RetentionMode,
+    RetentionPeriod, SetBucketQuota, SetBucketVersioning, SetDefaultReplication, SetObjectLock,
+    SetVolume, SettingsChange, StorageClass, UserId, VersionName, WriteCondition, WriteContext,
 };
-use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, LifecycleCounts,
-    PauseLifecycle, Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
-};
-use wire::version_id::VersionIdKey;
+use wire::storage::block::Replication;
 
 use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, user,
@@ -418,11 +416,11 @@ fn commands() -> Vec<Command> {
             },
         }
         .into(),
-        wire::operator::ConfirmTime {}.into(),
+        wire::om::ConfirmTime {}.into(),
         wire::om::NoteKeyUse { uses: Vec::new() }.into(),
         FreeOrphans { container: ContainerId(8), blocks: vec![LocalId(300)], leases: Vec::new() }
             .into(),
-        wire::reconcile::ConfirmRestore {}.into(),
+        wire::storage::reconcile::ConfirmRestore {}.into(),
         NoteSalvage { leases: vec![LeaseId(5)] }.into(),
     ]
     .into_iter()
@@ -434,8 +432,11 @@ fn commands() -> Vec<Command> {
 fn all_commands() -> Vec<Command> {
     let mut core = TestState::new();
     commands().into_iter().for_each(|command| drop(core.apply(command)));
-    let pass =
-        wire::reconcile::ReconciliationPass { containers: 4, freed: 1, ..Default::default() };
+    let pass = wire::storage::reconcile::ReconciliationPass {
+        containers: 4,
+        freed: 1,
+        ..Default::default()
+    };
     let progress = ReconciliationRow {
         running: Some((ContainerId(4), pass)),
         last: None,
@@ -447,8 +448,8 @@ fn all_commands() -> Vec<Command> {
     let limit = wire::om::RateLimit { account, user, requests: Some(10), bytes: None };
     let last = vec![
         NoteReconciliation { progress }.into(),
-        wire::reconcile::OpenStore {}.into(),
-        wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() }.into(),
+        wire::storage::reconcile::OpenStore {}.into(),
+        wire::storage::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() }.into(),
         wire::om::StageBlocks {
             context: context(90),
             staged: None,
@@ -517,7 +518,7 @@ fn the_time_of_a_rename_is_read_back() {
     // The two fields before it are empty, and must keep their positions.
     let head = wire::om::KeyHead {
         size: 1,
-        etag: wire::checksum::Etag::whole([0; 16]),
+        etag: wire::object::checksum::Etag::whole([0; 16]),
         modified_ms: 5,
         owner: wire::om::UserId("owner".to_owned()),
         storage_class: Default::default(),

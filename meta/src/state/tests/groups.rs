@@ -3,17 +3,16 @@
 //! Not here: the leaders that propose them (see `tests/integration/om_groups.rs`).
 
 use store::Rows;
-use wire::block::Replication;
 use wire::ids::{BucketId, OmGroupId};
+use wire::om::operator::Quota;
 use wire::om::{
     AccountEdit, AccountQuota, ChangeAccount, ChangeOmGroups, ChangeSnapshots, ChangeTarget,
-    CorrectDirectory, CreateBucket, DirectoryEntry, FOUNDING_RAFT_IDS, OmGroupRecord, Rejection,
-    ReserveName, SharedRowKind, SnapshotChange, StoreState, TargetAction, TargetKind, WriteContext,
+    CorrectDirectory, CreateBucket, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket,
+    DeleteVolume, DirectoryEntry, FOUNDING_RAFT_IDS, OmGroupRecord, PauseLifecycle, Rejection,
+    ReserveName, SetDefaultReplication, SetVolume, SharedRowKind, SnapshotChange, StoreState,
+    TargetAction, TargetKind, WriteContext,
 };
-use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
-    Quota, SetDefaultReplication, SetVolume,
-};
+use wire::storage::block::Replication;
 
 use super::journal::set_target;
 use super::snapshots::name;

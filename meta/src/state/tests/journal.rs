@@ -5,6 +5,7 @@ use serde_bytes::ByteBuf;
 use store::Rows;
 use wire::ids::{BucketId, SessionId, SubscriptionId};
 use wire::names::KeyName;
+use wire::object::version_id::VersionIdKey;
 use wire::om::{
     AccountEdit, AccountQuota, AdvanceCursor, BucketRef, ChangeAccount, ChangeSnapshots,
     ChangeTarget, ConfigKind, CreateBucket, DELETE_KEYS_PER_COMMAND, DeleteBucket, DeleteKeys,
@@ -13,7 +14,6 @@ use wire::om::{
     SetBucketVersioning, SnapshotChange, SubscriptionRef, SubscriptionRules, TargetAction,
     TargetKind, TargetSettings, WriteCondition, WriteContext,
 };
-use wire::version_id::VersionIdKey;
 
 use super::{TestState, block_id, bucket_ref, commit_key, entry_of, user};
 use crate::state::blocks::loan::TakeLoan;

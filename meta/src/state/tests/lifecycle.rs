@@ -1,16 +1,16 @@
 //! What the search for expired versions finds, in whatever pages it reads.
 
-use wire::block::Replication;
 use wire::ids::{BucketId, SessionId};
-use wire::lifecycle::{
+use wire::names::KeyName;
+use wire::object::lifecycle::{
     Day, Expiration, Filter, Lifecycle, NoncurrentExpiration, Rule, Transition, TransitionTime,
 };
-use wire::names::KeyName;
+use wire::object::version_id::VersionIdKey;
 use wire::om::{
     ChangeSettings, CreateBucket, CreateUpload, DeleteKeys, DeletedVersion, NewBucketOptions,
     Rejection, SettingsChange, StorageClass, VersionName, WriteCondition, WriteContext,
 };
-use wire::version_id::VersionIdKey;
+use wire::storage::block::Replication;
 
 use super::{TestState, bucket_ref, commit_key, user};
 use crate::state::Reply;
@@ -143,7 +143,7 @@ impl TestBucket {
         rows_max: usize,
     ) -> (Vec<LifecycleAction>, usize) {
         let search = LifecycleSearch {
-            deadline: platform::scan::StepDeadline::NONE,
+            deadline: platform::database::scan::StepDeadline::NONE,
             bucket: BucketId(self.bucket),
             single_replica_classes: &self.single_replica_classes,
             rules,

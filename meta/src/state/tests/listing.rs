@@ -47,7 +47,7 @@ fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (TestState, BucketRef)
             key,
             owner: user("root"),
             storage_class: Default::default(),
-            replication: wire::block::Replication::One,
+            replication: wire::storage::block::Replication::One,
             attributes: Default::default(),
             checksum: None,
             options: Default::default(),

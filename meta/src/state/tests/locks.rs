@@ -13,20 +13,19 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use serde_bytes::ByteBuf;
-use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, LeaseId};
 use wire::names::{BucketName, KeyName};
+use wire::om::operator::Quota;
 use wire::om::{
-    BucketRef, ConfigKind, CorrectDirectory, CreateBucket, CreateUpload, DeleteBucket,
-    DeleteBucketConfig, DirectoryEntry, EncryptionKeyChange, KeyOrigin, KeySettings, ObjectLock,
-    PutBucketConfig, Rejection, RetentionMode, RetentionPeriod, SetObjectLock, SettingsChange,
-    SharedRowKind, UploadOptions, UserId, VersionName, WriteCondition,
+    BucketRef, ConfigKind, CorrectDirectory, CreateBucket, CreateNamespaceBucket, CreateUpload,
+    CreateVolume, DeleteBucket, DeleteBucketConfig, DeleteNamespaceBucket, DeleteVolume,
+    DirectoryEntry, EncryptionKeyChange, KeyOrigin, KeySettings, ObjectLock, PauseLifecycle,
+    PutBucketConfig, Rejection, RetentionMode, RetentionPeriod, SetBucketQuota,
+    SetDefaultReplication, SetObjectLock, SetVolume, SettingsChange, SharedRowKind, UploadOptions,
+    UserId, VersionName, WriteCondition,
 };
-use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
-    Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
-};
+use wire::storage::block::Replication;
 
 use super::model::{self, KEYS, key_name};
 use super::staging::Gateway;
@@ -150,13 +149,13 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         PauseLifecycle { is_paused: true }.into(),
         free_known_blocks(harness).into(),
         NoteSalvage { leases: Vec::new() }.into(),
-        wire::reconcile::OpenStore {}.into(),
-        wire::reconcile::HoldDeletion { doubt: String::new() }.into(),
+        wire::storage::reconcile::OpenStore {}.into(),
+        wire::storage::reconcile::HoldDeletion { doubt: String::new() }.into(),
         wire::om::PutRateLimits(Default::default()).into(),
         wire::om::NoteAlerts(Default::default()).into(),
         wire::om::PutJoinTokens(Default::default()).into(),
-        wire::reconcile::ConfirmRestore {}.into(),
-        wire::operator::ConfirmTime {}.into(),
+        wire::storage::reconcile::ConfirmRestore {}.into(),
+        wire::om::ConfirmTime {}.into(),
         SetEncryptionKey {
             key: "k".into(),
             change: EncryptionKeyChange::Create,
@@ -215,7 +214,7 @@ fn run(harness: &mut ModelHarness, attack: Attack) {
                 harness.workload.core.apply(command);
                 if is_hold {
                     // The model knows no holds.
-                    harness.workload.core.apply(wire::reconcile::ConfirmRestore {});
+                    harness.workload.core.apply(wire::storage::reconcile::ConfirmRestore {});
                 }
                 harness.see_time();
                 harness.workload.refresh_bucket();
@@ -566,8 +565,8 @@ fn a_recovered_bucket_with_locks_deletes_no_version_until_the_confirmation() {
     };
 
     assert_eq!(delete(core), Some(Rejection::Closed));
-    core.apply(wire::reconcile::OpenStore {});
+    core.apply(wire::storage::reconcile::OpenStore {});
     assert_eq!(delete(core), Some(Rejection::Unconfirmed));
-    core.apply(wire::reconcile::ConfirmRestore {});
+    core.apply(wire::storage::reconcile::ConfirmRestore {});
     assert_eq!(delete(core), None);
 }

@@ -22,20 +22,20 @@ mod versions;
 
 use consensus::{Entry, LogRecorder, StateMachine};
 use store::{MemoryStore, ReadView, StoreError};
-use wire::block::{BlockEntry, DatanodeAddress, Pipeline, Replication};
-use wire::checksum::{Checksum, ChecksumAlgorithm, Etag, Hasher};
-use wire::chunk::BlockDigest;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::ids::{
     BlockId, BucketId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,
     SessionId, WriteId,
 };
 use wire::names::{BucketName, KeyName};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, Etag, Hasher};
 use wire::om::{
     BucketRef, CommitKey, CommitPart, KeyAttributes, StorageClass, UserId, UserInfo,
     WriteCondition, WriteContext,
 };
 use wire::scm::Lease;
-use wire::upgrade::FeatureLevel;
+use wire::storage::block::{BlockEntry, DatanodeAddress, Pipeline, Replication};
+use wire::storage::chunk::BlockDigest;
 
 use crate::state::blocks::deletion::{BeginHandover, FinishHandover};
 use crate::state::blocks::lease::AddLease;

@@ -6,18 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use wire::block::{BlockEntry, Replication};
 use wire::ids::{BlockId, ContainerId, LeaseId, LoanId, LocalId, SessionId, WriteId};
 use wire::limits::PART_BYTES_MIN;
 use wire::names::KeyName;
+use wire::object::version_id::VersionIdKey;
+use wire::om::operator::Quota;
 use wire::om::{
     AbortUpload, BucketRef, CommitKey, CommitPart, CompleteUpload, CompletedPart, CopyKey,
     CopyOptions, CreateBucket, CreateUpload, DELETE_KEYS_PER_COMMAND, DeleteKeys, DeletedVersion,
-    ListVersions, ReleaseBlocks, SetBucketVersioning, StageBlocks, StorageClass, UserId,
-    VersionItem, VersionName, WriteCondition, WriteContext,
+    ListVersions, ReleaseBlocks, SetBucketQuota, SetBucketVersioning, SetVolume, StageBlocks,
+    StorageClass, UserId, VersionItem, VersionName, WriteCondition, WriteContext,
 };
-use wire::operator::{Quota, SetBucketQuota, SetVolume};
-use wire::version_id::VersionIdKey;
+use wire::storage::block::{BlockEntry, Replication};
 
 use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,

@@ -4,7 +4,7 @@ use consensus::StateMachine;
 use store::{Rows, StoreError};
 use wire::ids::{ContainerId, LeaseId, LocalId, SessionId};
 use wire::om::{BucketRef, CreateBucket, WriteContext};
-use wire::reconcile::ConfirmRestore;
+use wire::storage::reconcile::ConfirmRestore;
 
 use super::{TestState, block_id, bucket_ref, commit_key, entry_of, user};
 use crate::state::blocks::lease::{DropLeases, RetireContainer};
@@ -101,7 +101,7 @@ fn a_salvage_keeps_orphans_until_it_is_confirmed() {
 #[test]
 fn a_doubt_holds_all_deletion_until_it_is_confirmed() {
     let (mut core, _) = with_loan();
-    core.apply(wire::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() });
+    core.apply(wire::storage::reconcile::HoldDeletion { doubt: "a voter has differed".to_owned() });
     core.apply(DropLeases { leases: vec![LeaseId(1)] });
     core.apply(EndSession { session: SessionId(1) });
     core.work_off(false);

@@ -11,27 +11,26 @@ use std::fmt::{Debug, Write};
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use serde::de::DeserializeOwned;
 use store::Rows;
-use wire::block::{BlockEntry, Replication};
-use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::ids::{
     BlockId, ContainerId, LeaseId, LoanId, LocalId, SessionId, VersionId, VersionOrder, WriteId,
 };
 use wire::limits::PART_BYTES_MIN;
 use wire::message_pack;
 use wire::names::{BucketName, KeyName};
+use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
+use wire::object::version_id::VersionIdKey;
+use wire::om::operator::{ListContainerKeys, ListNamespaceBuckets, ListVolumes, Quota};
 use wire::om::{
     AbortUpload, Authority, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind,
-    CopyKey, CopyOptions, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys,
+    CopyKey, CopyOptions, CreateBucket, CreateNamespaceBucket, CreateUpload, CreateVolume,
+    DeleteBucket, DeleteBucketConfig, DeleteKeys, DeleteNamespaceBucket, DeleteVolume,
     DeletedVersion, GetBucket, KeyOrigin, ListBuckets, ListItem, ListKeys, ListVersions,
     ObjectLock, PutBucketConfig, ReleaseBlocks, Retention, RetentionMode, RetentionPeriod,
-    SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, UserInfo,
-    VersionItem, VersionName, WriteCondition, WriteContext,
+    SetBucketQuota, SetBucketVersioning, SetDefaultReplication, SetObjectLock, SetVolume,
+    SettingsChange, StorageClass, UserId, UserInfo, VersionItem, VersionName, WriteCondition,
+    WriteContext,
 };
-use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, ListContainerKeys,
-    ListNamespaceBuckets, ListVolumes, Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
-};
-use wire::version_id::VersionIdKey;
+use wire::storage::block::{BlockEntry, Replication};
 
 use super::{
     TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants,

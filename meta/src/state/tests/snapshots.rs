@@ -8,6 +8,7 @@ use store::{ReadView, RowVisitor, Rows, StoreError, Table};
 use wire::ids::SnapshotId;
 use wire::limits::{BUCKET_DOCUMENTS_MAX, COMMAND_ROWS_MAX};
 use wire::names::BucketName;
+use wire::object::version_id::VersionIdKey;
 use wire::om::{
     BucketRef, ChangeSnapshots, ConfigKind, DeleteBucket, DeleteKeys, DeletedVersion, DiffSnapshot,
     KeyDifference, ListItem, ListKeys, ListVersions, ObservedVersion, PutBucketConfig, Rejection,
@@ -15,7 +16,6 @@ use wire::om::{
     SnapshotKind, SnapshotName, SnapshotSchedule, StorageClass, VersionItem, WriteCondition,
     WriteContext,
 };
-use wire::version_id::VersionIdKey;
 
 use super::staging::{Gateway, key};
 use super::{TestState, commit_key, user};
@@ -655,13 +655,13 @@ fn no_snapshot_expires_until_a_restore_is_confirmed() {
     gateway.schedule_daily(1);
     gateway.put("a", 1);
     let core = &mut gateway.core;
-    core.apply(InitDefaults { replication: wire::block::Replication::One });
+    core.apply(InitDefaults { replication: wire::storage::block::Replication::One });
     core.store.write(|batch| restored::begin(batch, Default::default())).unwrap();
     consensus::StateMachine::recovered(&mut core.state, &core.store.view()).unwrap();
-    gateway.run(wire::reconcile::OpenStore {});
+    gateway.run(wire::storage::reconcile::OpenStore {});
 
     assert_eq!(gateway.pass_days(10), [0, 1]);
-    gateway.run(wire::reconcile::ConfirmRestore {});
+    gateway.run(wire::storage::reconcile::ConfirmRestore {});
     assert_eq!(gateway.pass_days(1), [1]);
 }
 

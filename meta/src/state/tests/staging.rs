@@ -1,6 +1,5 @@
 //! Objects with more blocks than one command can name: staged bodies, long parts, and their copies.
 
-use wire::block::{BlockEntry, Replication};
 use wire::ids::{LeaseId, SessionId, WriteId};
 use wire::limits::{COMMIT_BLOCKS_MAX, LOAN_IDS_MAX, PARTS_MAX};
 use wire::names::KeyName;
@@ -9,6 +8,7 @@ use wire::om::{
     CreateUpload, DeleteKeys, NewBucketOptions, Rejection, SnapshotSchedule, StageBlocks,
     StorageClass, WriteCondition, WriteContext,
 };
+use wire::storage::block::{BlockEntry, Replication};
 
 use super::{TestState, block_id, bucket_ref, commit_key, commit_part, entry_of, invariants, user};
 use crate::state::blocks::layout;

@@ -1,8 +1,7 @@
 //! Commands whose clocks go forward and back: dates, the order of versions and queues.
 
 use proptest::prelude::*;
-use wire::om::{CommitKey, KeyCommitted, VersionName};
-use wire::operator::ConfirmTime;
+use wire::om::{CommitKey, ConfirmTime, KeyCommitted, VersionName};
 
 use super::model::{self, Workload};
 use super::{believed, commit_key, invariants};

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, VersionId};
 use wire::limits::PART_BYTES_MIN;
@@ -20,6 +19,7 @@ use wire::om::{
     RetentionMode, RetentionPeriod, SetObjectLock, SettingsChange, SettingsChanged, StorageClass,
     UserId, VersionItem, VersionName, VersionPage, WriteCondition,
 };
+use wire::storage::block::Replication;
 
 use super::model::{self, KEYS, Workload, key_name, other_ops};
 use super::{commit_key, commit_part};

@@ -9,16 +9,12 @@ use client::service::{CallError, OmService, ScmService, call_om};
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use wire::block::{
-    BlockEntry, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey,
-};
-use wire::checksum::Etag;
-use wire::chunk::BlockDigest;
 use wire::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,
     SessionId, WriteId,
 };
 use wire::names::{BucketName, KeyName};
+use wire::object::checksum::Etag;
 use wire::om::{
     Authority, BucketInfo, BucketRef, CommitKey, CommitPart, CreateBucket, CreateUpload,
     KeyAttributes, KeyCommitted, Loan, LookupKey, OmCall, OpenSession, StorageClass, TakeLoan,
@@ -26,6 +22,10 @@ use wire::om::{
 };
 use wire::scm::{CheckBlocks, Lease, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::storage::block::{
+    BlockEntry, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey,
+};
+use wire::storage::chunk::BlockDigest;
 
 /// An SCM that grants what it is asked for.
 #[derive(Default)]

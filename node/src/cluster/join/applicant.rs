@@ -12,10 +12,10 @@ use futures_util::future::join_all;
 use http_client::CertificatePin;
 use platform::task::AbortOnDropHandle;
 use tokio::time::{Instant, sleep, timeout};
+use wire::cluster::join::{Fingerprint, JoinToken, TokenClaim};
+use wire::cluster::upgrade::ProgramVersion;
 use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
-use wire::join::{Fingerprint, JoinToken, TokenClaim};
-use wire::upgrade::ProgramVersion;
 
 use super::JoinOptions;
 use super::protocol::{

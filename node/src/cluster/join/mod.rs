@@ -32,8 +32,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use platform::fs;
+use wire::cluster::join::{Fingerprint, JoinToken};
 use wire::host::HostPort;
-use wire::join::{Fingerprint, JoinToken};
 
 pub use self::protocol::is_message;
 pub(crate) use self::settings::common_settings;

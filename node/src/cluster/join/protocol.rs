@@ -28,14 +28,14 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::{ConnectionCommon, ProtocolVersion};
 use wire::clock::UnixMs;
+use wire::cluster::join::TokenClaim;
+use wire::cluster::node::Role;
+use wire::cluster::upgrade::ProgramVersion;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;
 use wire::ids::{ClusterId, NodeId};
-use wire::join::TokenClaim;
 use wire::message_pack;
-use wire::node::Role;
 use wire::om::RootKey;
-use wire::upgrade::ProgramVersion;
 
 use crate::identity::ClusterIdentity;
 use crate::identity::record::KeyedCertificate;

@@ -11,11 +11,13 @@ use client::router::OmRouter;
 use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
 use tokio::time::timeout;
-use wire::join::TokenClaim;
-use wire::node::{ListNodes, NodeInfo, NodeState, RegisterNode, UnregisterNode};
+use wire::cluster::group::GetGroup;
+use wire::cluster::join::TokenClaim;
+use wire::cluster::node::{
+    ListNodes, LivenessInfo, NodeInfo, NodeState, RegisterNode, UnregisterNode,
+};
+use wire::cluster::upgrade::GetFeatureLevel;
 use wire::om::{ListJoinTokens, RootKey};
-use wire::operator::{GetGroup, LivenessInfo};
-use wire::upgrade::GetFeatureLevel;
 
 use super::FOREIGN_STORE;
 use super::protocol::{Application, Decision, Grant, answer, call_back};

@@ -20,7 +20,7 @@ use platform::disk::OpenMode;
 use platform::{fs, task};
 use tokio::time::sleep;
 use wire::clock;
-use wire::recovery::{
+use wire::cluster::recovery::{
     Era, FenceNode, GroupStamp, ListBackupFiles, Position, ReadBackupFile, Stamp,
 };
 

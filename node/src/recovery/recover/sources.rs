@@ -16,12 +16,12 @@ use platform::disk::{DiskIo, OpenMode};
 use platform::{fs, task};
 use tokio::time::{sleep, timeout};
 use wire::clock::UnixMs;
-use wire::group::GroupInfo;
+use wire::cluster::group::GroupInfo;
+use wire::cluster::recovery::{NodeReply, NodeRequest, Position, Stamp, SurveyNode};
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::om::{ListOmGroups, OmGroupInfo};
-use wire::operator::ListDatanodes;
-use wire::recovery::{NodeReply, NodeRequest, Position, Stamp, SurveyNode};
+use wire::scm::operator::ListDatanodes;
 use wire::status::{Failure, Status};
 
 use super::{RecoveryOptions, RecoverySource, StoreInUse};

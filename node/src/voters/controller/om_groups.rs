@@ -19,10 +19,10 @@ use std::sync::atomic::Ordering;
 
 use client::service::call_om;
 use tokio::time::{Instant, timeout};
+use wire::cluster::group::GroupInfo;
+use wire::cluster::node::LivenessInfo;
 use wire::failpoint;
-use wire::group::GroupInfo;
 use wire::om::ChangeOmGroups;
-use wire::operator::LivenessInfo;
 
 use super::{BUSY_CHECK_INTERVAL, CHECK_INTERVAL, VoterController};
 use crate::cluster::address_refresh::node_of;

@@ -1,7 +1,7 @@
 //! A model of a cluster in which every node follows the planner, and tests of single rules.
 
 use proptest::prelude::*;
-use wire::group::Member;
+use wire::cluster::group::Member;
 
 use super::*;
 

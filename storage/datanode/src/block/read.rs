@@ -17,12 +17,12 @@ use client::service::ChunkStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use platform::disk::is_process_error;
 use platform::task::JoinHandle;
-use wire::block::BlockOperation;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
-use wire::datanode::{READ_AHEAD_BYTES_MAX, ReadBlock};
 use wire::ids::BlockId;
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::status::{Failure, Status};
+use wire::storage::block::BlockOperation;
+use wire::storage::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
+use wire::storage::datanode::{READ_AHEAD_BYTES_MAX, ReadBlock};
 
 use crate::disk::container::{Container, EMPTY_EXTENT, PinnedBlock};
 use crate::disk::load::DiskLoad;

@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use platform::disk::{BlockFile, is_process_error};
-use wire::chunk::{BlockDigest, chunk_count, chunk_crc};
 use wire::ids::{BlockId, LocalId};
 use wire::limits::CHUNK_BYTES;
+use wire::storage::chunk::{BlockDigest, chunk_count, chunk_crc};
 
 use crate::block::read::RUN_CHUNKS;
 use crate::disk::Disk;

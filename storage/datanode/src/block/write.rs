@@ -25,11 +25,11 @@ use futures_util::{FutureExt, StreamExt};
 use platform::disk::BlockFile;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_crc};
-use wire::datanode::{BlockReceipt, WriteBlock};
-use wire::health::{PROBE_INTERVAL, PROGRESS_TIMEOUT};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};
 use wire::status::{Failure, Status};
+use wire::storage::chunk::{BlockDigest, ChunkRun, chunk_crc};
+use wire::storage::datanode::{BlockReceipt, WriteBlock};
+use wire::storage::health::{PROBE_INTERVAL, PROGRESS_TIMEOUT};
 
 use crate::disk::WRITE_BYTES_MAX;
 use crate::disk::container::{Container, ExtentReservation, WriteAdmission};

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use wire::block::{BlockToken, ContainerLocation, DatanodeAddress, Replication};
-use wire::erasure::Shard;
 use wire::ids::{ContainerId, Generation};
 use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport};
+use wire::storage::block::{BlockToken, ContainerLocation, DatanodeAddress, Replication};
+use wire::storage::erasure::Shard;
 
 use crate::disk::{ChangedContainers, Disk};
 use crate::error::BlockError;

@@ -17,10 +17,10 @@ use parking_lot::{Mutex, RwLock};
 use platform::actor::ActorExit;
 use platform::task;
 use tokio::sync::Semaphore;
-use wire::block::{BlockClaim, Replication, TokenKey};
-use wire::erasure::Shard;
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::{DiskReport, RepairReport, ReplicaCondition, ReplicaReport};
+use wire::storage::block::{BlockClaim, Replication, TokenKey};
+use wire::storage::erasure::Shard;
 
 use crate::block::deletion;
 use crate::config::DatanodeConfig;

@@ -24,8 +24,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use platform::disk::BlockFile;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use wire::health::STALL_TIMEOUT;
 use wire::ids::ContainerId;
+use wire::storage::health::STALL_TIMEOUT;
 
 use crate::disk::Disk;
 use crate::disk::container::ExtentReservation;
@@ -326,9 +326,9 @@ fn sync_files(disk: &Disk, batch: &[PendingCommit], unsynced: &[UnsyncedRun]) ->
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use wire::block::Replication;
-    use wire::chunk::BlockDigest;
     use wire::ids::{ClusterId, Generation, LocalId};
+    use wire::storage::block::Replication;
+    use wire::storage::chunk::BlockDigest;
 
     use super::*;
     use crate::config::DatanodeConfig;

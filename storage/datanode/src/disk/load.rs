@@ -8,7 +8,7 @@
 //! disk's speed only if the disk was *saturated*, which means that work waited for it for three
 //! quarters of the time. Any other window gives a lower bound.
 //!
-//! Not here: the verdict (`wire::health`), the limit that follows from the write rate
+//! Not here: the verdict (`wire::storage::health`), the limit that follows from the write rate
 //! (`group_commit`), test writes (`housekeeping`).
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use wire::clock::steady_ns;
-use wire::health::{
+use wire::storage::health::{
     DiskFigures, PROBE_INTERVAL, PROGRESS_TIMEOUT, SLOW_AFTER, SLOWDOWN_FACTOR, STALL_TIMEOUT,
 };
 

@@ -44,9 +44,9 @@ use platform::actor::{self, ActorExit};
 use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
 use tokio::sync::mpsc;
 use wire::clock::UnixMs;
-use wire::health::DiskFigures;
 use wire::ids::{ContainerId, Generation};
 use wire::limits::{BLOCK_BYTES_DEFAULT, CONTAINERS_PER_DISK_MIN, container_share_bytes};
+use wire::storage::health::DiskFigures;
 
 use crate::config::DatanodeConfig;
 use crate::disk::container::{BlockDeletion, Container};

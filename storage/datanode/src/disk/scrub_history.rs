@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use wire::clock::{self, UnixMs};
 use wire::ids::ContainerId;
-use wire::scrub::{DiskRepairs, ScrubPass, ScrubReport};
+use wire::storage::scrub::{DiskRepairs, ScrubPass, ScrubReport};
 
 use crate::index::{DiskRow, Index, IndexBatch, IndexError};
 

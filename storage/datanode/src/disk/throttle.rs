@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use tokio::time::{Instant, sleep};
-use wire::health::STALL_TIMEOUT;
+use wire::storage::health::STALL_TIMEOUT;
 
 /// Clients do this many times as much work as the background.
 const CLIENT_FACTOR: u64 = 4;

@@ -15,11 +15,11 @@
 
 use crc::{CrcAlgorithm, Digest};
 use uuid::Uuid;
-use wire::block::Replication;
-use wire::chunk::{BlockDigest, chunk_count};
-use wire::erasure::{ErasureCode, Shard};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
+use wire::storage::block::Replication;
+use wire::storage::chunk::{BlockDigest, chunk_count};
+use wire::storage::erasure::{ErasureCode, Shard};
 
 /// Page size in bytes. Extents begin and end at multiples of it, because a disk writes or loses a
 /// page as a whole.

@@ -8,9 +8,9 @@
 
 use std::ops::Range;
 
-use wire::chunk::{BlockDigest, chunk_count, chunk_crc};
 use wire::ids::{BlockId, LocalId};
 use wire::limits::CHUNK_BYTES;
+use wire::storage::chunk::{BlockDigest, chunk_count, chunk_crc};
 
 use crate::format::extent::{ContainerHeader, Extent, PAGE_BYTES, Salt, encode_crcs};
 use crate::format::layout::ContainerLayout;

@@ -24,9 +24,9 @@ use std::collections::BTreeMap;
 use std::io;
 
 use platform::disk::{BlockFile, is_process_error};
-use wire::chunk::{BlockDigest, chunk_count, chunk_crc};
 use wire::ids::LocalId;
 use wire::limits::CHUNK_BYTES;
+use wire::storage::chunk::{BlockDigest, chunk_count, chunk_crc};
 
 use crate::format::extent::{
     ContainerHeader, Extent, ExtentHeader, ExtentTrailer, PAGE_BYTES, decode_crcs,

@@ -33,20 +33,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use platform::database::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
 use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
-use platform::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
 use redb::{
     Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
     StorageBackend, TableDefinition, WriteTransaction,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use wire::block::Replication;
-use wire::chunk::BlockDigest;
 use wire::clock::{UnixMs, steady_ns};
-use wire::erasure::Shard;
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
 use wire::message_pack;
+use wire::storage::block::Replication;
+use wire::storage::chunk::BlockDigest;
+use wire::storage::erasure::Shard;
 
 use crate::format::extent::{ContainerHeader, Extent, Salt};
 

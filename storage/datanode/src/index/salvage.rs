@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use platform::database::pages::{DamagedPage, Finding, RawRow, Walk};
 use platform::disk::is_process_error;
-use platform::pages::{DamagedPage, Finding, RawRow, Walk};
 use redb::{Key, TableDefinition, TableHandle, Value, WriteTransaction};
 use wire::ids::{ContainerId, LocalId};
 

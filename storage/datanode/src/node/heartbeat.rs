@@ -17,12 +17,12 @@ use std::time::Duration;
 use client::service::{Datanodes, ScmService, call_scm};
 use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::{Notify, mpsc};
-use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, Generation};
 use wire::scm::{
     DatanodeAction, DatanodeCommand, Heartbeat, RegisterDatanode, ReplicaCondition, ReplicaReport,
 };
 use wire::status::Failure;
+use wire::storage::block::{DatanodeAddress, Replication};
 
 use crate::block::deletion::{self, DeletionOrder};
 use crate::context::DatanodeContext;

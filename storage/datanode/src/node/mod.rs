@@ -16,10 +16,10 @@ use parking_lot::{Mutex, RwLock};
 use platform::disk::DiskIo;
 use platform::{task, worker};
 use tokio::sync::Semaphore;
-use wire::block::DatanodeAddress;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation};
 use wire::scm::{DiskReport, ReplicaReport};
 use wire::status::Failure;
+use wire::storage::block::DatanodeAddress;
 
 use crate::config::DatanodeConfig;
 use crate::context::DatanodeContext;

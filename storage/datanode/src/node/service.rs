@@ -7,13 +7,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use platform::task::spawn_blocking_holding;
-use wire::block::{BlockOperation, BlockToken, TokenError};
-use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
-use wire::erasure::Shard;
-use wire::health::ProbedDisks;
 use wire::ids::BlockId;
 use wire::status::Failure;
+use wire::storage::block::{BlockOperation, BlockToken, TokenError};
+use wire::storage::chunk::ChunkRun;
+use wire::storage::datanode::{BlockReceipt, FetchReplica, ReadBlock, WriteBlock};
+use wire::storage::erasure::Shard;
+use wire::storage::health::ProbedDisks;
 
 use crate::block::{read, write};
 use crate::context::DatanodeContext;

@@ -29,9 +29,9 @@
 use std::sync::Arc;
 
 use client::service::Datanodes;
-use wire::block::DatanodeAddress;
-use wire::datanode::{FetchReplica, FetchScope};
 use wire::ids::{ContainerId, Generation};
+use wire::storage::block::DatanodeAddress;
+use wire::storage::datanode::{FetchReplica, FetchScope};
 
 use crate::context::DatanodeContext;
 use crate::context::copy_registry::CopyOrder;

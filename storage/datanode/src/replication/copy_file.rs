@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use platform::disk::{BlockFile, OpenMode};
 use platform::task;
-use wire::block::Replication;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
-use wire::datanode::ReplicaPiece;
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::scm::ReplicaCondition;
+use wire::storage::block::Replication;
+use wire::storage::chunk::{BlockDigest, ChunkRun, chunk_count};
+use wire::storage::datanode::ReplicaPiece;
 
 use crate::block::stored_block::{ExtentReader, StoredBlock};
 use crate::block::write::check_run;

@@ -23,10 +23,10 @@ use client::service::ReplicaStream;
 use futures_util::StreamExt;
 use platform::task::{self, JoinHandle};
 use tokio::sync::OwnedSemaphorePermit;
-use wire::chunk::ChunkRun;
-use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece, SKIPPED_MAX};
 use wire::ids::LocalId;
 use wire::status::Failure;
+use wire::storage::chunk::ChunkRun;
+use wire::storage::datanode::{FetchReplica, FetchScope, ReplicaPiece, SKIPPED_MAX};
 
 use crate::block::read::RUN_CHUNKS;
 use crate::block::stored_block::{ChunkList, StoredBlock};

@@ -14,13 +14,13 @@ use bytes::Bytes;
 use client::block_reader::{BlockReader, BlockSources, ReadOptions, concat, is_permanent};
 use client::stripe::{Descriptor, Stripe, slice_runs};
 use futures_util::future::join_all;
-use wire::block::ReplicaLocation;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_count};
-use wire::datanode::{FetchReplica, FetchScope, READ_AHEAD_BYTES_MAX, ReplicaPiece};
-use wire::erasure::Shard;
 use wire::ids::{BlockId, LocalId};
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
+use wire::storage::block::ReplicaLocation;
+use wire::storage::chunk::{BlockDigest, ChunkRun, chunk_count};
+use wire::storage::datanode::{FetchReplica, FetchScope, READ_AHEAD_BYTES_MAX, ReplicaPiece};
+use wire::storage::erasure::Shard;
 
 use crate::block::read::RUN_CHUNKS;
 use crate::block::stored_block::{ChunkList, byte_range};

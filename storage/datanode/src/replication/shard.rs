@@ -19,11 +19,11 @@ use std::time::Duration;
 use client::block_reader::{BlockSources, is_permanent};
 use client::service::Datanodes;
 use client::stripe::descriptor_bytes;
-use wire::block::{ContainerLocation, ReplicaLocation};
-use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
-use wire::erasure::Shard;
 use wire::ids::LocalId;
 use wire::status::{Failure, Status};
+use wire::storage::block::{ContainerLocation, ReplicaLocation};
+use wire::storage::datanode::{FetchReplica, FetchScope, ReplicaPiece};
+use wire::storage::erasure::Shard;
 
 use crate::context::DatanodeContext;
 use crate::context::copy_registry::CopyOrder;

@@ -5,10 +5,10 @@
 
 use client::service::{Datanodes, ReplicaStream};
 use futures_util::StreamExt;
-use wire::block::{DatanodeAddress, Replication};
-use wire::datanode::{FetchReplica, ReplicaPiece};
-use wire::health::PROGRESS_TIMEOUT;
 use wire::status::{Failure, Status};
+use wire::storage::block::{DatanodeAddress, Replication};
+use wire::storage::datanode::{FetchReplica, ReplicaPiece};
+use wire::storage::health::PROGRESS_TIMEOUT;
 
 use crate::error::BlockError;
 

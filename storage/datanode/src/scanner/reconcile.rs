@@ -12,9 +12,9 @@ use std::time::Duration;
 use client::service::{ScmService, call_scm};
 use platform::task;
 use wire::ids::{DatanodeId, LocalId};
-use wire::reconcile::{UNLISTED_BLOCKS_MAX, UnlistedBlocks};
 use wire::scm::CheckBlocks;
 use wire::status::{Failure, Status};
+use wire::storage::reconcile::{UNLISTED_BLOCKS_MAX, UnlistedBlocks};
 
 use crate::disk::container::Container;
 use crate::error::BlockError;

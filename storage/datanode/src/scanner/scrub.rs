@@ -27,16 +27,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use platform::database::pages::{DamagedPage, Finding};
+use platform::database::scan::{ScanShare, ScanSpeed};
 use platform::disk::is_process_error;
-use platform::pages::{DamagedPage, Finding};
-use platform::scan::{ScanShare, ScanSpeed};
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use wire::clock;
 use wire::ids::{ContainerId, LocalId};
 use wire::limits::CLOCK_SKEW_MS;
-use wire::scrub::{SCRUB_WORKER, ScrubPass};
 use wire::status::{Failure, Status};
+use wire::storage::scrub::{SCRUB_WORKER, ScrubPass};
 
 use crate::context::DatanodeContext;
 use crate::disk::Disk;

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use client::service::{ScmService, call_scm};
 use platform::task;
-use wire::chunk::chunk_count;
 use wire::ids::{Generation, LocalId};
 use wire::scm::{BlocksReadBack, CheckBlocks};
+use wire::storage::chunk::chunk_count;
 
 use crate::block::deletion;
 use crate::block::read::{RUN_CHUNKS, StoredBlockReader};

@@ -20,12 +20,12 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 use std::sync::Arc;
 
+use platform::database::pages::{Commit, DamagedPage, ReadFrom};
+use platform::database::read_ahead::ReadAhead;
 use platform::disk::{DiskIo, OpenMode, is_process_error};
-use platform::pages::{Commit, DamagedPage, ReadFrom};
-use platform::read_ahead::ReadAhead;
-use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{GENERATION_UNKNOWN, RepairReport, ReplicaCondition, ReplicaReport};
+use wire::storage::block::Replication;
 
 use crate::block::deletion;
 use crate::config::DatanodeConfig;

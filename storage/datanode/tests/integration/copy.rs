@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::{ChunkStream, DatanodeService, ReplicaStream};
@@ -11,12 +10,16 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
-use wire::block::{BlockEntry, BlockOperation, BlockToken, DatanodeAddress};
-use wire::chunk::ChunkRun;
-use wire::datanode::{BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::storage::block::{BlockEntry, BlockOperation, BlockToken, DatanodeAddress};
+use wire::storage::chunk::ChunkRun;
+use wire::storage::datanode::{
+    BlockReceipt, FetchReplica, FetchScope, ReadBlock, ReplicaPiece, WriteBlock,
+};
+
+use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 
 /// The container of these tests. Its copies have the generation `COPY`.
 const CONTAINER: u64 = 1;

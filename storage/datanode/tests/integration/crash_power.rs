@@ -3,14 +3,15 @@
 
 use std::sync::Arc;
 
-use crate::harness::{TestDatanode, pattern};
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
-use wire::block::BlockEntry;
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
 use wire::status::Status;
+use wire::storage::block::BlockEntry;
+
+use crate::harness::{TestDatanode, pattern};
 
 /// What the writers had been told when the power failed.
 #[derive(Default)]

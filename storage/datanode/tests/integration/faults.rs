@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{FakeScm, TestDatanode, pattern, simulated};
 use bytes::Bytes;
 use client::service::{DatanodeService, Datanodes};
 use datanode::{Datanode, DatanodeConfig, OpenError};
@@ -12,10 +11,12 @@ use futures_util::StreamExt;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::{DiskFaults, SimulatedDisk};
-use wire::chunk::ChunkRun;
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
 use wire::scm::{DatanodeAction, ReplicaCondition, ReplicaReport, ScmRequest};
 use wire::status::Status;
+use wire::storage::chunk::ChunkRun;
+
+use crate::harness::{FakeScm, TestDatanode, pattern, simulated};
 
 const NAME: &str = "0000000000000001.container";
 

@@ -5,9 +5,9 @@ use datanode::format::extent::{
     extent_bytes,
 };
 use datanode::format::identity::{Identity, IdentityError};
-use wire::block::Replication;
-use wire::chunk::BlockDigest;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
+use wire::storage::block::Replication;
+use wire::storage::chunk::BlockDigest;
 
 fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();

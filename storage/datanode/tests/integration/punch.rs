@@ -6,9 +6,9 @@ use datanode::format::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
-use wire::block::BlockEntry;
 use wire::ids::{BlockId, LocalId};
 use wire::scm::DatanodeAction;
+use wire::storage::block::BlockEntry;
 
 use crate::harness::{TestDatanode, pattern, position_of, simulated};
 

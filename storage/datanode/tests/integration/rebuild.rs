@@ -12,10 +12,10 @@ use datanode::format::recovery::{ContainerScan, scan};
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use proptest::prelude::*;
-use wire::block::Replication;
-use wire::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId};
 use wire::limits::CHUNK_BYTES;
+use wire::storage::block::Replication;
+use wire::storage::chunk::{BlockDigest, ChunkRun, chunk_count, chunk_crc};
 
 fn header(salt: u8) -> ContainerHeader {
     ContainerHeader {

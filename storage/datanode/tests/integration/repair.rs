@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{TestDatanode, pattern, position_of, simulated};
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
-use wire::block::{BlockEntry, BlockOperation, ReplicaLocation};
 use wire::ids::{Generation, LocalId};
 use wire::scm::{DatanodeAction, RepairOrder, RepairSource, ReplicaReport};
 use wire::status::Status;
+use wire::storage::block::{BlockEntry, BlockOperation, ReplicaLocation};
+
+use crate::harness::{TestDatanode, pattern, position_of, simulated};
 
 const NAME: &str = "0000000000000001.container";
 const CHUNK: u64 = 1 << 16;

@@ -8,10 +8,10 @@ use datanode::format::extent::ContainerHeader;
 use futures_util::StreamExt;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
-use wire::block::BlockEntry;
-use wire::chunk::{BlockDigest, ChunkRun};
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
+use wire::storage::block::BlockEntry;
+use wire::storage::chunk::{BlockDigest, ChunkRun};
 
 use crate::harness::{TestDatanode, pattern, position_of, simulated};
 use crate::{copy, rebuild, scrub};

@@ -4,11 +4,12 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 use platform::disk::{DiskIo, OpenMode};
 use wire::ids::{ContainerId, LocalId};
 use wire::scm::{CheckBlocks, DatanodeAction, ReplicaCondition};
-use wire::scrub::{ScrubPass, ScrubReport};
+use wire::storage::scrub::{ScrubPass, ScrubReport};
+
+use crate::harness::{TestDatanode, pattern, simulated, simulated_with};
 
 const FILE: &str = "0000000000000001.container";
 const MIB: usize = 1 << 20;

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::harness::{TestDatanode, pattern, simulated};
 use bytes::Bytes;
 use client::service::DatanodeService;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
-use wire::block::{BlockOperation, BlockToken, Replication};
-use wire::chunk::ChunkRun;
 use wire::ids::{ContainerId, LocalId};
 use wire::scm::{CheckBlocks, DatanodeAction};
 use wire::status::Status;
+use wire::storage::block::{BlockOperation, BlockToken, Replication};
+use wire::storage::chunk::ChunkRun;
+
+use crate::harness::{TestDatanode, pattern, simulated};
 
 #[tokio::test]
 async fn what_was_written_is_read_in_any_range() {
@@ -433,7 +434,7 @@ fn a_block_that_stalls_does_not_keep_a_closing_container_from_its_seal() {
         })
         .await;
 
-        tokio::time::sleep(wire::health::PROGRESS_TIMEOUT - 10 * second).await;
+        tokio::time::sleep(wire::storage::health::PROGRESS_TIMEOUT - 10 * second).await;
         ends.send(vec![2; 65_536]).await.unwrap();
         drop(ends);
         ended.await.unwrap().expect("it came in time");

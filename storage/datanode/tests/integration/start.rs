@@ -9,9 +9,9 @@ use datanode::{Datanode, OpenError};
 use futures_util::future::join_all;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::{ReadCounts, SimulatedDisk};
-use wire::block::BlockEntry;
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
+use wire::storage::block::BlockEntry;
 
 use crate::harness::{TestDatanode, pattern, position_of, simulated};
 

@@ -156,8 +156,8 @@ impl BlockChecks {
 #[cfg(test)]
 mod tests {
     use store::MemoryStore;
-    use wire::block::Replication;
     use wire::ids::{ClusterId, Generation};
+    use wire::storage::block::Replication;
 
     use super::*;
     use crate::config::ScmConfig;

@@ -2,10 +2,10 @@
 //!
 //! Not here: which code applies (`placement`), converting (`replication::conversion`).
 
-use wire::block::Replication;
-use wire::erasure::ErasureCode;
 use wire::limits::CHUNK_BYTES;
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
+use wire::storage::erasure::ErasureCode;
 
 use super::view::{ContainerView, Replica, ReplicaHealth};
 use crate::nodes::{ClusterView, Liveness, ReportedReplica};

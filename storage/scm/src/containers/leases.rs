@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use store::{Rows, StoreError};
-use wire::block::Replication;
-use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, OmGroupId};
 use wire::limits::LEASE_IDS;
 use wire::scm::{ContainerState, GrantLease, SyncLeases};
 use wire::status::{Failure, Status};
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::closing::must_close;
 use super::view::ContainerView;

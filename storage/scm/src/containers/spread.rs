@@ -12,8 +12,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
+use wire::storage::domain::FailureDomain;
 
 use super::view::{ContainerView, RedundancyStatus, Replica};
 use crate::topology::{ShardCounts, Spread};

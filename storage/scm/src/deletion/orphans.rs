@@ -12,9 +12,9 @@ use std::ops::ControlFlow;
 
 use store::{Rows, StoreError};
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, OmGroupId};
-use wire::reconcile::{ORPHAN_CANDIDATES_MAX, OrphanCandidates, UnlistedBlocks};
 use wire::scm::ContainerState;
 use wire::status::{Failure, Status};
+use wire::storage::reconcile::{ORPHAN_CANDIDATES_MAX, OrphanCandidates, UnlistedBlocks};
 
 use crate::config::ScmConfig;
 use crate::error::store_failure;

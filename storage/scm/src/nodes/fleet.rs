@@ -13,13 +13,13 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use wire::block::{DatanodeAddress, Replication};
-use wire::domain::FailureDomain;
-use wire::erasure::ErasureCode;
-use wire::health::{DiskFigures, Health, ProbeTargets, ReportLinks, judge};
+pub(crate) use wire::cluster::node::LivenessInfo as Liveness;
 use wire::ids::{ContainerId, DatanodeId, Generation};
-pub(crate) use wire::operator::LivenessInfo as Liveness;
 use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
+use wire::storage::block::{DatanodeAddress, Replication};
+use wire::storage::domain::FailureDomain;
+use wire::storage::erasure::ErasureCode;
+use wire::storage::health::{DiskFigures, Health, ProbeTargets, ReportLinks, judge};
 
 use super::links::Links;
 use super::reports::{ReportedReplica, ReportedReplicas, StoredReplicaId};
@@ -561,8 +561,8 @@ fn is_recent(sent_ns: u64, now_ns: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::block::Replication;
     use wire::scm::ReplicaCondition;
+    use wire::storage::block::Replication;
 
     use super::*;
 

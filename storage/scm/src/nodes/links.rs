@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::block::DatanodeAddress;
-use wire::health::{LINK_REPORT_INTERVAL, ReportLinks};
 use wire::host::HostPort;
+use wire::storage::block::DatanodeAddress;
+use wire::storage::health::{LINK_REPORT_INTERVAL, ReportLinks};
 
 /// A report counts for this many nanoseconds. Two more should have come by then.
 const REPORT_TTL_NS: u64 = 3 * LINK_REPORT_INTERVAL.as_nanos() as u64;

@@ -2,10 +2,10 @@
 
 use std::ops::{Deref, Range};
 
-use wire::block::Replication;
-use wire::erasure::{ErasureCode, Shard};
 use wire::ids::{ContainerId, Generation, LocalId};
 use wire::scm::{ReplicaCondition, ReplicaReport};
+use wire::storage::block::Replication;
+use wire::storage::erasure::{ErasureCode, Shard};
 
 /// Names a replica on a datanode: its container and its generation.
 pub(crate) type StoredReplicaId = (ContainerId, Generation);

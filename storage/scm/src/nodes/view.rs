@@ -8,10 +8,10 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use store::{Rows, StoreError};
-use wire::block::Replication;
 use wire::clock::UnixMs;
-use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId, OmGroupId};
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::fleet::{Fleet, Liveness, RegisteredDatanode};
 use crate::config::ScmConfig;

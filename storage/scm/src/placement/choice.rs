@@ -12,8 +12,8 @@
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
-use wire::block::Replication;
 use wire::ids::DatanodeId;
+use wire::storage::block::Replication;
 
 use crate::nodes::PlacementCandidate;
 use crate::state::replicas_min;
@@ -138,7 +138,7 @@ fn awaited(replication: Replication, live: usize) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use wire::domain::FailureDomain;
+    use wire::storage::domain::FailureDomain;
 
     use super::*;
     use crate::topology::tests::rows;

@@ -3,10 +3,10 @@
 //! Not here: which containers are converted to it (`containers::coding`), when the automatic choice
 //! is recorded (`server::formation`).
 
-use wire::block::Replication;
-use wire::domain::FailureDomain;
-use wire::erasure::{CodeChoice, ErasureCode};
 use wire::ids::DatanodeId;
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
+use wire::storage::erasure::{CodeChoice, ErasureCode};
 
 use crate::nodes::ClusterView;
 use crate::schema::Formation;

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use wire::block::Replication;
-use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::code::permanent_nodes;
 use crate::nodes::ClusterView;

@@ -1,6 +1,6 @@
 //! Decides whether the datanodes have enough free space for new containers.
 
-use wire::block::Replication;
+use wire::storage::block::Replication;
 
 use super::code::{cluster_code, missing_disks};
 use crate::nodes::{ClusterView, PlacementCandidate};

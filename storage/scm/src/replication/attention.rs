@@ -16,8 +16,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId};
+use wire::storage::domain::FailureDomain;
 
 use super::block_repair::RETRY_MS;
 use super::rotation::{LapPosition, Rotation};

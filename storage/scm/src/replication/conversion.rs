@@ -12,10 +12,10 @@
 use std::collections::BTreeSet;
 
 use store::Rows;
-use wire::block::Replication;
-use wire::erasure::ErasureCode;
 use wire::ids::DatanodeId;
 use wire::scm::{ContainerState, ReplicaCondition};
+use wire::storage::block::Replication;
+use wire::storage::erasure::ErasureCode;
 
 use super::activity::Activity;
 use super::backoff::Attempt;

@@ -18,9 +18,9 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use wire::health::PROGRESS_TIMEOUT;
 use wire::ids::DatanodeId;
 use wire::scm::ReplicaCondition;
+use wire::storage::health::PROGRESS_TIMEOUT;
 
 use super::activity::Activity;
 use super::backoff::Attempt;

@@ -6,9 +6,9 @@
 //! Not here: which events make a container dirty (`attention`), beginning tasks (`manager`).
 
 use store::{Rows, StoreError};
-use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::scm::{BlocksReadBack, LiveBlockList};
+use wire::storage::block::{DatanodeAddress, Replication};
 
 use super::attention::FRESH_MAX;
 use super::findings::{Finding, Label};

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::block::Replication;
-use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, DatanodeId};
-use wire::operator::{ContainerHealth, StoredData};
 use wire::scm::ContainerState;
+use wire::scm::operator::{ContainerHealth, StoredData};
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::activity::Activity;
 use super::block_repair::is_repair_exhausted;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use wire::ids::{DatanodeId, LocalId};
-use wire::operator::{ContainerHealth, DamageScope};
+use wire::scm::operator::{ContainerHealth, DamageScope};
 use wire::scm::{ContainerState, ReplicaCondition};
 
 use super::block_repair::{awaits_repair, is_repair_due, is_repair_exhausted};

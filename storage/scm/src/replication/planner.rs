@@ -20,9 +20,9 @@
 //!
 //! Not here: when a task begins (`manager`), on which datanodes (`copies`, `conversion`).
 
-use wire::block::Replication;
 use wire::ids::{DatanodeId, Generation};
 use wire::scm::{ContainerState, ReplicaCondition};
+use wire::storage::block::Replication;
 
 use super::activity::Activity;
 use super::block_repair::is_repair_due;

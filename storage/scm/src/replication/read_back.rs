@@ -29,8 +29,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::cluster::recovery::OmEra;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
-use wire::recovery::OmEra;
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, LiveBlockList, UNREADABLE_BLOCKS_MAX,
 };

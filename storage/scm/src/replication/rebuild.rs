@@ -1,6 +1,6 @@
 //! Measures how far a rebuild has come, for operators. Nothing is decided by it.
 
-use wire::operator::{CopyInfo, RebuildProgress};
+use wire::scm::operator::{CopyInfo, RebuildProgress};
 
 /// The work since the last moment at which no container lacked a replica.
 #[derive(Debug, Default)]

@@ -1,10 +1,10 @@
 //! Tests which tasks the queue begins, and when. The model in `crate::tests` checks their safety.
 
 use store::{MemoryStore, ReadView, StoreError};
-use wire::block::{DatanodeAddress, Replication};
+use wire::cluster::recovery::OmEra;
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
-use wire::recovery::OmEra;
 use wire::scm::{ContainerState, DiskReport, ReplicaCondition, ReplicaReport};
+use wire::storage::block::{DatanodeAddress, Replication};
 
 use super::ReplicationManager;
 use crate::command::{Command, RegisterDatanode, SetDatanode};

@@ -10,22 +10,21 @@ use async_trait::async_trait;
 use client::service::ScmService;
 use consensus::Priority;
 use tokio::time::{Instant, timeout_at};
-use wire::block::ContainerLocation;
 use wire::clock::UnixMs;
+use wire::cluster::recovery::OmEra;
+use wire::cluster::upgrade::{ReportProcess, ReportReply};
+use wire::cluster::worker::PauseWorker;
 use wire::failpoint;
 use wire::host::HostPort;
 use wire::ids::{ContainerId, DatanodeId, OmGroupId};
-use wire::limits::CLOCK_SKEW_MS;
-use wire::operator::PAGE_MAX;
-use wire::recovery::OmEra;
+use wire::limits::{CLOCK_SKEW_MS, PAGE_MAX};
 use wire::scm::{
     DatanodeCommand, GrantLease, Heartbeat, HeartbeatReply, Lease, LeasesSynced, ListRetirable,
     LocateContainers, LogDeletions, RegisterDatanode, RegistrationReply, RetireContainer, ScmReply,
     ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
-use wire::upgrade::{ReportProcess, ReportReply};
-use wire::worker::PauseWorker;
+use wire::storage::block::ContainerLocation;
 
 use super::Scm;
 use super::coding::write_coding;

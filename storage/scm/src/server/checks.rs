@@ -6,10 +6,11 @@
 use std::ops::ControlFlow;
 
 use wire::ids::{BlockId, ContainerId, DatanodeId, LeaseId, LocalId, OmGroupId};
-use wire::operator::{DamageScope, ListUnreadableBlocks, PAGE_MAX};
-use wire::reconcile::{OrphanCandidates, UNLISTED_BLOCKS_MAX, UnlistedBlocks};
+use wire::limits::PAGE_MAX;
+use wire::scm::operator::{DamageScope, ListUnreadableBlocks};
 use wire::scm::{CheckBlocks, DatanodeCommand};
 use wire::status::{Failure, Status};
+use wire::storage::reconcile::{OrphanCandidates, UNLISTED_BLOCKS_MAX, UnlistedBlocks};
 
 use super::Scm;
 use super::leader::ScmLeader;

@@ -4,11 +4,11 @@
 
 use consensus::Priority;
 use store::{Rows, StoreError};
-use wire::erasure::{CodeChoice, SetCoding, WriteCoding};
 use wire::ids::ContainerId;
-use wire::operator::CodingInfo;
+use wire::scm::operator::CodingInfo;
 use wire::scm::{RawSpace, space_shares};
 use wire::status::{Failure, Status};
+use wire::storage::erasure::{CodeChoice, SetCoding, WriteCoding};
 
 use super::Scm;
 use super::leader::ScmLeader;

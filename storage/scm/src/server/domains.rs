@@ -7,9 +7,9 @@
 
 use consensus::Priority;
 use store::{Rows, StoreError};
-use wire::block::Replication;
-use wire::domain::{FailureDomain, SetFailureDomain};
 use wire::status::{Failure, Status};
+use wire::storage::block::Replication;
+use wire::storage::domain::{FailureDomain, SetFailureDomain};
 
 use super::Scm;
 use super::leader::ScmLeader;

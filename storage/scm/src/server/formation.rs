@@ -18,9 +18,9 @@
 //! Not here: which code suits the disks (`placement::code`), an operator's choice (`coding`).
 
 use consensus::Priority;
-use wire::erasure::CodeChoice;
+use wire::cluster::upgrade::{FeatureLevel, ProcessInfo};
 use wire::status::Failure;
-use wire::upgrade::{FeatureLevel, ProcessInfo};
+use wire::storage::erasure::CodeChoice;
 
 use super::Scm;
 use super::domains::awaits_node_domain;

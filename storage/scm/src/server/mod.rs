@@ -39,14 +39,14 @@ use consensus::{
     Group, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError, SnapshotStream,
 };
 use parking_lot::RwLock;
-use platform::scan::ScanSpeed;
+use platform::database::scan::ScanSpeed;
 use platform::watch;
 use store::{ReadView, StoreError};
 use tokio::time::Instant;
 use wire::clock::Clock;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 use self::leader::ScmLeader;
 use crate::command::Command;
@@ -76,7 +76,7 @@ impl Scm {
     }
 
     /// Returns the group as this replica sees it, even if it is no member.
-    pub fn group_info(&self) -> wire::group::GroupInfo {
+    pub fn group_info(&self) -> wire::cluster::group::GroupInfo {
         self.group.info()
     }
 

@@ -1,15 +1,16 @@
-//! Handles the calls about the records of nodes ([`wire::node`]).
+//! Handles the calls about the records of nodes ([`wire::cluster::node`]).
 
 use std::collections::BTreeMap;
 
 use consensus::Priority;
+use wire::cluster::node::{
+    LivenessInfo, NodeInfo, NodeState, RegisterNode, RemoveNode, Standing, legacy_id,
+};
+use wire::cluster::upgrade::{FeatureLevel, ReportProcess};
+use wire::cluster::worker::REPORT_STALE_MS;
 use wire::host::HostPort;
 use wire::ids::{DatanodeId, NodeId};
-use wire::node::{NodeInfo, NodeState, RegisterNode, RemoveNode, Standing, legacy_id};
-use wire::operator::LivenessInfo;
 use wire::status::{Failure, Status};
-use wire::upgrade::{FeatureLevel, ReportProcess};
-use wire::worker::REPORT_STALE_MS;
 
 use super::Scm;
 use super::leader::ScmLeader;

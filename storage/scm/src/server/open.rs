@@ -75,7 +75,7 @@ fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {
     group_config.log_segment_bytes = config.log_segment_bytes;
     group_config.cache_bytes = config.cache_bytes;
     group_config.workers = config.workers.clone();
-    group_config.worker_name = wire::worker::SCM_STATE_WORKER;
+    group_config.worker_name = wire::cluster::worker::SCM_STATE_WORKER;
     Ok(group_config)
 }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use consensus::Priority;
 use store::ReadView;
 use wire::ids::{ContainerId, DatanodeId};
-use wire::operator::{CloseContainer, DatanodeChange, SetDatanode};
+use wire::scm::operator::{CloseContainer, DatanodeChange, SetDatanode};
 use wire::status::{Failure, Status};
 
 use super::Scm;

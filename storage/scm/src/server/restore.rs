@@ -9,8 +9,8 @@
 
 use consensus::{GroupService, Priority};
 use store::{Rows, StoreError};
+use wire::cluster::recovery::{GroupReply, GroupRequest, OmEra};
 use wire::ids::DatanodeId;
-use wire::recovery::{GroupReply, GroupRequest, OmEra};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
 use wire::status::Failure;
 

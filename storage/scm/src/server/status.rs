@@ -9,14 +9,15 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use store::{Rows, StoreError};
-use wire::block::{DatanodeAddress, Replication};
 use wire::ids::ContainerId;
-use wire::operator::{
+use wire::limits::PAGE_MAX;
+use wire::scm::operator::{
     ContainerDetails, ContainerHealth, CopyInfo, DatanodeInfo, GetContainers, ListContainers,
-    OperationalInfo, PAGE_MAX, PipelineInfo, Redundancy, RepairInfo, ReplicaInfo, ScmOverview,
+    OperationalInfo, PipelineInfo, Redundancy, RepairInfo, ReplicaInfo, ScmOverview,
 };
 use wire::scm::{ContainerState, ReplicaCondition};
 use wire::status::{Failure, Status};
+use wire::storage::block::{DatanodeAddress, Replication};
 
 use super::Scm;
 use super::leader::ScmLeader;

@@ -2,8 +2,8 @@
 
 use consensus::Priority;
 use store::ReadView;
-use wire::block::TokenKey;
 use wire::status::Failure;
+use wire::storage::block::TokenKey;
 
 use super::Scm;
 use super::leader::ScmLeader;

@@ -4,16 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::domain::NodeHardware;
-use wire::host::HostPort;
-use wire::ids::NodeId;
-use wire::node::{NodeInfo, ProcessIdentity, Standing};
-use wire::status::{Failure, Status};
-use wire::upgrade::{ProcessInfo, ProgramVersion, ReportProcess};
-use wire::worker::{
+use wire::cluster::node::{NodeInfo, ProcessIdentity, Standing};
+use wire::cluster::upgrade::{ProcessInfo, ProgramVersion, ReportProcess};
+use wire::cluster::worker::{
     LIFECYCLE_WORKER, NodeWorkers, PauseWorker, REPORT_STALE_MS, ReportWorkers, WorkerActivity,
     WorkerStatus,
 };
+use wire::host::HostPort;
+use wire::ids::NodeId;
+use wire::status::{Failure, Status};
+use wire::storage::domain::NodeHardware;
 
 use super::nodes::unrecorded;
 
@@ -262,7 +262,7 @@ mod tests {
 
     fn process(id: u128, run: u64, address: &str, joined_ms: u64) -> ProcessIdentity {
         let (id, address) = (NodeId(uuid::Uuid::from_u128(id)), address.parse().unwrap());
-        let (name, roles) = ("a".to_owned(), wire::node::Role::ALL.to_vec());
+        let (name, roles) = ("a".to_owned(), wire::cluster::node::Role::ALL.to_vec());
         ProcessIdentity { id, joined_ms, run, name, address, roles }
     }
 

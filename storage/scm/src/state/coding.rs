@@ -23,10 +23,10 @@
 //! Not here: when a container is converted, and when shards are reconstructed (`replication`).
 
 use store::{Rows, StoreError, WriteBatch};
-use wire::block::Replication;
-use wire::erasure::{CodeChoice, Shard};
 use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
+use wire::storage::erasure::{CodeChoice, Shard};
 
 use super::container::{FIRST_GENERATION, new_row, save_container};
 use super::{Reply, advance_clock, datanode, next_number};

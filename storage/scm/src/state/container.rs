@@ -27,11 +27,11 @@
 //! (`replica`).
 
 use store::{Rows, StoreError, WriteBatch};
-use wire::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
 use wire::clock::UnixMs;
-use wire::erasure::CodedContainer;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::scm::ContainerState;
+use wire::storage::block::{ContainerLocation, DatanodeAddress, ReplicaLocation, Replication};
+use wire::storage::erasure::CodedContainer;
 
 use super::{Reply, advance_clock, coding, lease, next_number, pipeline};
 use crate::command::{CloseContainers, RaiseContainers, RetireContainer, SealContainer};

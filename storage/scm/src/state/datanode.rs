@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use store::{Rows, StoreError, WriteBatch};
-use wire::block::Replication;
-use wire::domain::FailureDomain;
 use wire::ids::DatanodeId;
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::container::save_container;
 use super::{Reply, advance_clock, node};

@@ -27,8 +27,8 @@ use std::sync::Arc;
 use consensus::{Entry, Restoration, StateMachine};
 use store::{Rows, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
+use wire::cluster::worker::PauseWorker;
 use wire::scm::Lease;
-use wire::worker::PauseWorker;
 
 pub(crate) use self::changes::RowChanges;
 pub(crate) use self::coding::{find_serving, formation, lineage, policy, serving};

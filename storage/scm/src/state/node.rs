@@ -1,4 +1,4 @@
-//! The records of the nodes ([`wire::node`]).
+//! The records of the nodes ([`wire::cluster::node`]).
 //!
 //! Invariant: the datanodes at one address get their first owner in the same command. Otherwise one
 //! machine would count as two failure domains in between.
@@ -7,9 +7,9 @@
 
 use store::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
+use wire::cluster::node::RegisterNode;
 use wire::host::HostPort;
 use wire::ids::NodeId;
-use wire::node::RegisterNode;
 
 use super::Reply;
 use crate::schema::{DATANODE, DatanodeRow, NODE, NodeRow, datanodes, load, nodes, save};

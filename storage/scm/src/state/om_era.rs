@@ -9,8 +9,8 @@
 use std::ops::ControlFlow;
 
 use store::{Rows, StoreError, WriteBatch};
+use wire::cluster::recovery::OmEra;
 use wire::ids::{ContainerId, OmGroupId};
-use wire::recovery::OmEra;
 
 use super::Reply;
 use super::deletion::PURGE_MAX;

@@ -8,8 +8,8 @@
 //! Not here: choosing the members (`placement`).
 
 use store::{Rows, StoreError, WriteBatch};
-use wire::block::Pipeline;
 use wire::ids::{DatanodeId, PipelineId};
+use wire::storage::block::Pipeline;
 
 use super::container::address;
 use super::next_number;

@@ -19,10 +19,10 @@ use std::ops::ControlFlow;
 
 use consensus::Restoration;
 use store::{Rows, StoreError, WriteBatch};
-use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation, OmGroupId};
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
 
 use super::container::{FIRST_GENERATION, new_row, save_container};
 use super::{Reply, advance_clock, last_number};

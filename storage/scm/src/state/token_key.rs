@@ -7,8 +7,8 @@
 use std::ops::ControlFlow;
 
 use store::{Rows, StoreError, WriteBatch};
-use wire::block::TokenKey;
 use wire::clock::UnixMs;
+use wire::storage::block::TokenKey;
 
 use super::{Reply, advance_clock, last_number, next_number};
 use crate::command::AddTokenKey;

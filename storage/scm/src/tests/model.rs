@@ -14,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use store::{MemoryStore, ReadView, StoreError};
-use wire::block::{DatanodeAddress, Replication, TokenKey};
-use wire::domain::FailureDomain;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::scm::{
     BlockListRequest, BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand,
     DiskReport, GrantLease, LiveBlockList, LogDeletions, RepairOrder, RepairReport,
     ReplicaCondition, ReplicaReport,
 };
+use wire::storage::block::{DatanodeAddress, Replication, TokenKey};
+use wire::storage::domain::FailureDomain;
 
 use crate::command::{self, Command};
 use crate::config::ScmConfig;

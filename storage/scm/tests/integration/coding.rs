@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use client::service::call_scm;
 use tokio::time::timeout;
-use wire::block::Replication;
-use wire::erasure::{CodeChoice, GetCoding, SetCoding};
+use wire::cluster::node::LivenessInfo;
 use wire::ids::LocalId;
-use wire::operator::{CloseContainer, ListDatanodes, LivenessInfo};
+use wire::scm::operator::{CloseContainer, ListDatanodes};
 use wire::scm::{ContainerState, Lease, ReplicaReport, SyncLeases};
 use wire::status::{Failure, Status};
+use wire::storage::block::Replication;
+use wire::storage::erasure::{CodeChoice, GetCoding, SetCoding};
 
 use crate::harness::{TestFleet, TestScm, WORKER_INTERVAL, fleet_config, members_of, replica};
 

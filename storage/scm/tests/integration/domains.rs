@@ -5,14 +5,14 @@ use std::path::Path;
 
 use client::service::call_scm;
 use uuid::Uuid;
-use wire::block::Replication;
-use wire::domain::{FailureDomain, SetFailureDomain};
 use wire::ids::{ContainerId, DatanodeId, OmGroupId};
-use wire::operator::{
+use wire::scm::operator::{
     ContainerDetails, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview, RepairInfo,
 };
 use wire::scm::{ContainerState, GrantLease, Lease};
 use wire::status::Failure;
+use wire::storage::block::Replication;
+use wire::storage::domain::{FailureDomain, SetFailureDomain};
 
 use crate::harness::{
     CLUSTER, TestFleet, TestScm, WORKER_INTERVAL, members_of, registration, valid_on,

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use client::service::call_scm;
-use wire::erasure::{CodeChoice, GetCoding, SetCoding};
+use wire::cluster::upgrade::{FeatureLevel, RaiseFeatureLevel};
 use wire::ids::ContainerId;
-use wire::upgrade::{FeatureLevel, RaiseFeatureLevel};
+use wire::storage::erasure::{CodeChoice, GetCoding, SetCoding};
 
 use crate::harness::{TestScm, config, replica};
 
@@ -25,7 +25,7 @@ async fn codes_with(cluster: &TestScm, datanodes: impl IntoIterator<Item = u128>
 }
 
 async fn write_block(cluster: &TestScm) {
-    let lease = cluster.grant(wire::block::Replication::One, 1, &[]).await.unwrap();
+    let lease = cluster.grant(wire::storage::block::Replication::One, 1, &[]).await.unwrap();
     assert_eq!(lease.container, ContainerId(1));
     cluster.heartbeat(1, 1, vec![replica(lease.container)]).await;
 }

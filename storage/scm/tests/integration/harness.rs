@@ -9,11 +9,12 @@ use std::time::Duration;
 use client::service::call_scm;
 use scm::{Scm, ScmConfig};
 use uuid::Uuid;
-use wire::block::{BlockOperation, DatanodeAddress, Replication};
 use wire::clock::Clock;
-use wire::domain::NodeHardware;
+use wire::cluster::upgrade::{ProgramVersion, ReportProcess};
+use wire::cluster::worker::WorkerActivity::Idle;
+use wire::cluster::worker::{ReportWorkers, WorkerStatus};
 use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
-use wire::operator::{
+use wire::scm::operator::{
     CloseContainer, ContainerDetails, DatanodeChange, GetContainers, GetScmOverview, ListDatanodes,
     ScmOverview, SetDatanode,
 };
@@ -23,9 +24,8 @@ use wire::scm::{
     RegistrationReply, ReplicaCondition, ReplicaReport, SyncLeases,
 };
 use wire::status::Failure;
-use wire::upgrade::{ProgramVersion, ReportProcess};
-use wire::worker::WorkerActivity::Idle;
-use wire::worker::{ReportWorkers, WorkerStatus};
+use wire::storage::block::{BlockOperation, DatanodeAddress, Replication};
+use wire::storage::domain::NodeHardware;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(77));
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -203,7 +203,7 @@ impl TestScm {
 
 pub(crate) fn config(dir: &Path) -> ScmConfig {
     let mut config = ScmConfig::new(dir.to_owned(), CLUSTER);
-    config.replica.first_level = wire::upgrade::FeatureLevel::newest();
+    config.replica.first_level = wire::cluster::upgrade::FeatureLevel::newest();
     config.log_segment_bytes = 1 << 20;
     config.container_bytes_max = 16 << 20;
     // The worker must not interfere, because the test decides what happens when.
@@ -481,7 +481,7 @@ impl TestFleet {
         call_scm(&*self.cluster.scm, SetDatanode { datanode, change, force }).await
     }
 
-    pub(crate) async fn info(&self, number: u128) -> wire::operator::DatanodeInfo {
+    pub(crate) async fn info(&self, number: u128) -> wire::scm::operator::DatanodeInfo {
         let all = call_scm(&*self.cluster.scm, ListDatanodes {}).await.unwrap();
         all.into_iter().find(|info| info.datanode.id.0.as_u128() == number).unwrap()
     }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use client::service::call_scm;
 use uuid::Uuid;
-use wire::block::Replication;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::limits::LEASE_IDS;
-use wire::operator::GetScmOverview;
+use wire::scm::operator::GetScmOverview;
 use wire::scm::{
     DatanodeAction, GrantLease, LocateContainers, LogDeletions, ReplicaReport, SyncLeases,
 };
 use wire::status::Status;
+use wire::storage::block::Replication;
 
 use crate::harness::{
     CLUSTER, DAY_MS, ManualClock, TestScm, config, members_of, registration, replica,

@@ -2,15 +2,15 @@
 
 use client::service::{ScmService, call_scm};
 use tempfile::TempDir;
-use wire::block::Replication;
+use wire::cluster::recovery::OmEra;
 use wire::ids::{BlockId, ContainerId, LocalId, OmGroupId};
-use wire::operator::DatanodeChange;
-use wire::reconcile::{TakeOrphanCandidates, UnlistedBlocks};
-use wire::recovery::OmEra;
+use wire::scm::operator::DatanodeChange;
 use wire::scm::{
     BlockListRequest, CallInEra, CheckBlocks, ListRetirable, LiveBlockList, LogDeletions,
     RetireContainer, ScmRequest, SyncLeases,
 };
+use wire::storage::block::Replication;
+use wire::storage::reconcile::{TakeOrphanCandidates, UnlistedBlocks};
 
 use crate::harness::{TestFleet, TestScm, WORKER_INTERVAL, is_whole_on, replica, valid_on};
 

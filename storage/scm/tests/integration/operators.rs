@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use client::service::call_scm;
 use uuid::Uuid;
-use wire::block::Replication;
 use wire::clock::Clock;
+use wire::cluster::group::GetGroup;
 use wire::ids::{ContainerId, DatanodeId};
-use wire::operator::{
-    CloseContainer, ContainerHealth, DatanodeChange, GetGroup, GetRepair, GetScmOverview,
-    ListContainers, ListDatanodes, ListPipelines, SetDatanode,
+use wire::scm::operator::{
+    CloseContainer, ContainerHealth, DatanodeChange, GetRepair, GetScmOverview, ListContainers,
+    ListDatanodes, ListPipelines, SetDatanode,
 };
 use wire::status::Status;
+use wire::storage::block::Replication;
 
 use crate::harness::{CLUSTER, TestFleet, TestScm, config, registration};
 

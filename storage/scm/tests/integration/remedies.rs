@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use client::service::call_scm;
-use wire::block::Replication;
 use wire::scm::RegisterDatanode;
 use wire::status::{Failure, Status};
+use wire::storage::block::Replication;
 
 use crate::harness::{CLUSTER, TestScm, config, registration};
 

@@ -3,19 +3,20 @@
 
 use client::service::call_scm;
 use uuid::Uuid;
-use wire::block::Replication;
 use wire::clock::Clock;
+use wire::cluster::node::LivenessInfo;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
-use wire::operator::{
+use wire::scm::operator::{
     CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetContainers, GetRepair,
-    GetScmOverview, ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo,
-    OperationalInfo, SetDatanode,
+    GetScmOverview, ListContainers, ListDatanodes, ListUnreadableBlocks, OperationalInfo,
+    SetDatanode,
 };
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, GENERATION_UNKNOWN, ListRetirable, LogDeletions,
     RegisterDatanode, ReplicaCondition, ReplicaReport, RetireContainer, SyncLeases,
 };
 use wire::status::Status;
+use wire::storage::block::Replication;
 
 use crate::harness::{
     CLUSTER, TestFleet, TestScm, WORKER_INTERVAL, fleet_config, is_whole_on, registration, replica,

@@ -9,18 +9,19 @@ use futures_util::StreamExt;
 use platform::disk::{BlockFile, block_file};
 use tempfile::TempDir;
 use uuid::Uuid;
-use wire::block::Replication;
+use wire::cluster::recovery::Era;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
-use wire::reconcile::{ConfirmRestore, TakeOrphanCandidates, UnlistedBlocks};
-use wire::recovery::Era;
 use wire::scm::{
     CheckBlocks, DatanodeAction, LogDeletions, RegisterDatanode, ReplicaCondition, ReplicaReport,
 };
+use wire::storage::block::Replication;
+use wire::storage::reconcile::{ConfirmRestore, TakeOrphanCandidates, UnlistedBlocks};
 
 use crate::harness::{CLUSTER, TestScm, registration, replica};
 
 async fn backup_of(cluster: &TestScm) -> Vec<u8> {
-    let pieces: Vec<_> = cluster.scm.backup(platform::scan::ScanSpeed::Full).collect().await;
+    let pieces: Vec<_> =
+        cluster.scm.backup(platform::database::scan::ScanSpeed::Full).collect().await;
     pieces.into_iter().flat_map(|piece| piece.unwrap()).collect()
 }
 

@@ -1,6 +1,7 @@
 //! Routes for lifecycle rules: what the worker did and does next, and what rules would remove.
 
-use wire::operator::{GetLifecycle, PauseLifecycle, PreviewLifecycle};
+use wire::om::PauseLifecycle;
+use wire::om::operator::{GetLifecycle, PreviewLifecycle};
 
 use crate::context::AdminContext;
 use crate::route::Route;

@@ -5,10 +5,8 @@ use admin_api::{
     ListVolumes, Page, Reason, SetBucketQuota, SetVolume,
 };
 use wire::ids::OmGroupId;
-use wire::operator::{
-    self, CreateNamespaceBucket, DeleteNamespaceBucket, ListNamespaceBuckets, NamespaceBucket,
-    VolumeInfo,
-};
+use wire::om::operator::{self, ListNamespaceBuckets, NamespaceBucket, VolumeInfo};
+use wire::om::{CreateNamespaceBucket, DeleteNamespaceBucket};
 
 use crate::context::{AdminContext, page_size};
 use crate::error::{ApiError, ApiResult};
@@ -40,7 +38,7 @@ async fn list_volumes(context: &AdminContext, request: ListVolumes) -> ApiResult
 async fn create_volume(context: &AdminContext, request: CreateVolume) -> ApiResult<()> {
     let CreateVolume { name, owner, quota } = request;
     let owner = owner.unwrap_or_else(|| context.root_user.clone());
-    context.om(operator::CreateVolume { name, owner, quota }).await
+    context.om(wire::om::CreateVolume { name, owner, quota }).await
 }
 
 async fn get_volume(context: &AdminContext, request: GetVolume) -> ApiResult<VolumeInfo> {
@@ -54,11 +52,11 @@ async fn get_volume(context: &AdminContext, request: GetVolume) -> ApiResult<Vol
 
 async fn set_volume(context: &AdminContext, request: SetVolume) -> ApiResult<()> {
     let SetVolume { volume, owner, quota } = request;
-    context.om(operator::SetVolume { name: volume, owner, quota }).await
+    context.om(wire::om::SetVolume { name: volume, owner, quota }).await
 }
 
 async fn delete_volume(context: &AdminContext, request: DeleteVolume) -> ApiResult<()> {
-    context.om(operator::DeleteVolume { name: request.volume }).await
+    context.om(wire::om::DeleteVolume { name: request.volume }).await
 }
 
 /// Lists buckets. If there are several OM groups, those of group 0 name their group too.
@@ -109,7 +107,7 @@ async fn get_bucket(context: &AdminContext, request: GetBucket) -> ApiResult<Nam
 async fn set_quota(context: &AdminContext, request: SetBucketQuota) -> ApiResult<()> {
     let SetBucketQuota { volume, bucket, bytes, count } = request;
     let quota = operator::Quota { bytes, count };
-    context.om(operator::SetBucketQuota { volume, name: bucket, quota }).await
+    context.om(wire::om::SetBucketQuota { volume, name: bucket, quota }).await
 }
 
 async fn delete_bucket(context: &AdminContext, request: DeleteBucket) -> ApiResult<()> {

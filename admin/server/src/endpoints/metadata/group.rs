@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use admin_api::{GetGroup, Reason, RemoveMember, Service, TransferLeadership, node_of};
 use tokio::time::timeout;
-use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
-use wire::operator::{self, GetLifecyclePaused};
-use wire::scrub::GetScrubRequest;
+use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
+use wire::om::operator::GetLifecyclePaused;
+use wire::storage::scrub::GetScrubRequest;
 
 use crate::context::AdminContext;
 use crate::error::{ApiError, ApiResult};
@@ -25,8 +25,8 @@ pub(crate) async fn info(context: &AdminContext, group: Service) -> ApiResult<Gr
     check_exists(context, group).await?;
     let ask = || async {
         match group {
-            Service::Om(id) => context.om_of(id, operator::GetGroup {}).await,
-            Service::Scm => context.scm(operator::GetGroup {}).await,
+            Service::Om(id) => context.om_of(id, wire::cluster::group::GetGroup {}).await,
+            Service::Scm => context.scm(wire::cluster::group::GetGroup {}).await,
         }
     };
     let found = ask().await?;
@@ -129,7 +129,7 @@ pub(crate) fn quorum_loss(
 async fn transfer(context: &AdminContext, request: TransferLeadership) -> ApiResult<GroupInfo> {
     let TransferLeadership { group, raft_id } = request;
     check_exists(context, group).await?;
-    let request = operator::TransferLeadership { raft_id };
+    let request = wire::cluster::group::TransferLeadership { raft_id };
     match group {
         Service::Om(id) => context.om_of(id, request).await?,
         Service::Scm => context.scm(request).await?,
@@ -140,7 +140,7 @@ async fn transfer(context: &AdminContext, request: TransferLeadership) -> ApiRes
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
-    use wire::group::Member;
+    use wire::cluster::group::Member;
 
     use super::*;
 
@@ -173,8 +173,8 @@ mod tests {
             state_hash: String::new(),
             members: members.collect(),
             vote: 1,
-            protection: wire::group::ProtectionInfo::default(),
-            recovery: wire::group::RecoveryInfo::default(),
+            protection: wire::cluster::group::ProtectionInfo::default(),
+            recovery: wire::cluster::group::RecoveryInfo::default(),
         }
     }
 

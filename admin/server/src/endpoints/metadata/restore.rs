@@ -4,7 +4,7 @@ use admin_api::{ConfirmRestore, OpenStore, Reason};
 use client::router::Merge;
 use wire::ids::OmGroupId;
 use wire::om::OmCall;
-use wire::reconcile::{
+use wire::storage::reconcile::{
     self, GetReconciliation, OrphanHold, ReconciliationStatus, RestoreConfirmed,
     StartReconciliation,
 };

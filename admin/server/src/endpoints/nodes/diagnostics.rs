@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use admin_api::{ClusterLog, GetConfiguration, GetLog, NodeLogEntry, Reason};
 use client::service::call_node;
 use futures_util::future::join_all;
-use wire::diagnostics::{GetRecentLog, GetSettings, Setting};
+use wire::cluster::node::{ListNodes, NodeState};
+use wire::cluster::recovery::NodeCall;
 use wire::host::HostPort;
-use wire::node::{ListNodes, NodeState};
-use wire::recovery::NodeCall;
+use wire::monitoring::diagnostics::{GetRecentLog, GetSettings, Setting};
 
 use crate::context::{AdminContext, with_timeout};
 use crate::endpoints::nodes::node;

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::{CreateJoinToken, NewJoinToken, Reason, RevokeJoinTokens};
 use wire::clock::now_ms;
+use wire::cluster::join::{JoinToken, TokenClaim};
+use wire::cluster::node::LivenessInfo;
 use wire::cluster_key::ClusterKey;
-use wire::erasure::{CodeChoice, GetCoding};
-use wire::join::{JoinToken, TokenClaim};
 use wire::om::{ListJoinTokens, PutJoinTokens, Secret};
-use wire::operator::{CodingInfo, ListDatanodes, LivenessInfo};
+use wire::scm::operator::{CodingInfo, ListDatanodes};
+use wire::storage::erasure::{CodeChoice, GetCoding};
 
 use crate::context::{AdminContext, TokenIssuer};
 use crate::error::{ApiError, ApiResult};

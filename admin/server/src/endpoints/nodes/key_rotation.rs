@@ -5,7 +5,7 @@
 //!   on a stolen disk.
 //! * Each step begins at the same node, which therefore decides between two rotations at once.
 //!
-//! Not here: the phases ([`wire::key_rotation`]), choosing the nodes (`nodes`), a node's step (the crate
+//! Not here: the phases ([`wire::cluster::key_rotation`]), choosing the nodes (`nodes`), a node's step (the crate
 //! `node`), the reasons (docs/design/0055).
 
 mod nodes;
@@ -16,8 +16,8 @@ use admin_api::{RotateClusterKey, RotatedClusterKey};
 use client::service::call_node;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
-use wire::key_rotation::{AdvanceKey, GetKeyState, KeyId, KeyPhase, KeyState};
-use wire::recovery::NodeCall;
+use wire::cluster::key_rotation::{AdvanceKey, GetKeyState, KeyId, KeyPhase, KeyState};
+use wire::cluster::recovery::NodeCall;
 use wire::status::{Failure, Status};
 
 use self::nodes::{Nodes, Selection};

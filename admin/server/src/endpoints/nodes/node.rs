@@ -7,9 +7,11 @@ use admin_api::{
     StartNodeMaintenance, node_of,
 };
 use futures_util::try_join;
-use wire::group::GroupInfo;
-use wire::node::{self, ListNodes, NodeInfo, NodeState};
-use wire::operator::{DatanodeChange, DatanodeInfo, ListDatanodes, OperationalInfo, SetDatanode};
+use wire::cluster::group::GroupInfo;
+use wire::cluster::node::{self, ListNodes, NodeInfo, NodeState};
+use wire::scm::operator::{
+    DatanodeChange, DatanodeInfo, ListDatanodes, OperationalInfo, SetDatanode,
+};
 
 use crate::context::{AdminContext, with_timeout};
 use crate::endpoints::metadata::group;

@@ -9,11 +9,14 @@
 use std::collections::BTreeMap;
 
 use admin_api::{FinalizeUpgrade, GetUpgrade, NodeVersion, Reason, Service, UpgradeStatus};
+use wire::cluster::upgrade::{
+    FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel,
+};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::om::OmGroupInfo;
-use wire::operator::{GetOmOverview, ListDatanodes, OperationalInfo};
-use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel};
+use wire::om::operator::GetOmOverview;
+use wire::scm::operator::{ListDatanodes, OperationalInfo};
 
 use crate::context::AdminContext;
 use crate::endpoints::metadata::group;
@@ -145,7 +148,7 @@ fn compare(
 
 #[cfg(test)]
 mod tests {
-    use wire::upgrade::ProgramVersion;
+    use wire::cluster::upgrade::ProgramVersion;
 
     use super::*;
 

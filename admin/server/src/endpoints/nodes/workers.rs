@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use admin_api::{GetWorkers, SetWorkerPaused, WorkerInfo, WorkerList, WorkerState};
 use tokio::time::timeout;
-use wire::operator::{GetLifecyclePaused, PauseLifecycle};
-use wire::worker::{
+use wire::cluster::worker::{
     LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, PauseWorker, REPORT_STALE_MS, WorkerActivity,
 };
+use wire::om::PauseLifecycle;
+use wire::om::operator::GetLifecyclePaused;
 
 use crate::context::AdminContext;
 use crate::error::ApiResult;

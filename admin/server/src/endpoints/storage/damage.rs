@@ -14,13 +14,15 @@
 use std::collections::BTreeSet;
 
 use admin_api::{Damage, GetDamage, KeyList, KeyRef};
+use wire::cluster::node::LivenessInfo;
 use wire::ids::{BlockId, ContainerId, LocalId, OmGroupId};
-use wire::operator::{
-    ContainerDetails, ContainerHealth, DamageScope, DatanodeInfo, DeleteDamagedKey, GetContainers,
-    ListContainerKeys, ListContainers, ListDamagedRows, ListDatanodes, ListKeysOfBlocks,
-    ListUnreadableBlocks, LivenessInfo, PAGE_MAX, ReplicaInfo,
+use wire::limits::PAGE_MAX;
+use wire::om::operator::{DeleteDamagedKey, ListContainerKeys, ListDamagedRows, ListKeysOfBlocks};
+use wire::scm::operator::{
+    ContainerDetails, ContainerHealth, DamageScope, DatanodeInfo, GetContainers, ListContainers,
+    ListDatanodes, ListUnreadableBlocks, ReplicaInfo,
 };
-use wire::reconcile::GetRestoreUnconfirmed;
+use wire::storage::reconcile::GetRestoreUnconfirmed;
 
 use crate::context::AdminContext;
 use crate::endpoints::storage::two_disks;
@@ -36,7 +38,7 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
     // This is asked first, because the scan may finish between two of the lists.
-    let repair = context.scm(wire::operator::GetRepair {}).await?;
+    let repair = context.scm(wire::scm::operator::GetRepair {}).await?;
     let is_scan_incomplete = repair.redundancy.is_scan_incomplete;
     let mut damage = Damage { is_scan_incomplete, ..find(context, KEYS_MAX).await? };
     let mut keys = under_replicated_keys(context, &damage.silent_om_groups).await?;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::{BlockLocation, KeyLocation, LocateKey};
 use wire::ids::ContainerId;
-use wire::operator::{ContainerDetails, GetContainers, KeyBlocks, WhereKey};
-use wire::segments::stored_range;
+use wire::om::operator::{KeyBlocks, WhereKey};
+use wire::om::segments::stored_range;
+use wire::scm::operator::{ContainerDetails, GetContainers};
 
 use crate::context::AdminContext;
 use crate::error::ApiResult;

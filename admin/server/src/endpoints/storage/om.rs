@@ -1,12 +1,12 @@
 //! Routes for OM's own resources: the overview, the default replication, the keys of a container.
 
 use admin_api::{ListContainerKeys, Page, Reason};
-use wire::block::Replication;
 use wire::ids::OmGroupId;
 use wire::limits::BUCKET_CACHE_TTL;
-use wire::operator::{
-    self, ConfirmTime, ContainerKey, GetContainers, GetOmOverview, SetDefaultReplication,
-};
+use wire::om::operator::{ContainerKey, GetOmOverview};
+use wire::om::{ConfirmTime, SetDefaultReplication};
+use wire::scm::operator::GetContainers;
+use wire::storage::block::Replication;
 
 use crate::context::{AdminContext, page_size};
 use crate::endpoints::storage::scm;
@@ -51,7 +51,7 @@ async fn container_keys(
 ) -> ApiResult<Page<ContainerKey>> {
     let container = request.id;
     let (after, max) = (request.after.unwrap_or_default(), page_size(request.max));
-    let keys = context.om(operator::ListContainerKeys { container, after, max }).await?;
+    let keys = context.om(wire::om::operator::ListContainerKeys { container, after, max }).await?;
 
     // An empty page for a container that does not exist would look harmless. If SCM cannot answer,
     // OM's answer is used.

@@ -7,16 +7,18 @@ use admin_api::{
     GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page, Reason,
     RecommissionDatanode, Service, StartMaintenance, node_of,
 };
-use wire::domain::SetFailureDomain;
-use wire::erasure::SetCoding;
+use wire::cluster::node::LivenessInfo;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
+use wire::limits::PAGE_MAX;
 use wire::om::OmGroupInfo;
-use wire::operator::{
-    self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
-    GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX,
-    RepairInfo, ReplicaInfo, SetDatanode,
-};
 use wire::scm::ContainerState;
+use wire::scm::operator::{
+    self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
+    GetScmOverview, ListDatanodes, ListPipelines, OperationalInfo, RepairInfo, ReplicaInfo,
+    SetDatanode,
+};
+use wire::storage::domain::SetFailureDomain;
+use wire::storage::erasure::SetCoding;
 
 use super::two_disks::{accept_two_replicas, is_pair};
 use crate::context::{AdminContext, page_size};
@@ -281,7 +283,8 @@ async fn add_keys(
         return Ok(());
     }
 
-    let request = operator::ListContainerKeys { container, after: LocalId(0), max: PAGE_MAX };
+    let request =
+        wire::om::operator::ListContainerKeys { container, after: LocalId(0), max: PAGE_MAX };
     let keys = match context.om(request).await {
         // The group may have been lost together with the datanode.
         Err(_) if !container.group().is_first() => {

@@ -1,9 +1,9 @@
 //! Routes for the scrub. SCM has the latest request, and the reports of all disks.
 
 use admin_api::{GetScrub, ScrubStatus};
-use wire::operator::{ListDatanodes, OperationalInfo};
-use wire::scrub::{GetScrubRequest, SCRUB_WORKER, StartScrub};
-use wire::worker::ListPausedWorkers;
+use wire::cluster::worker::ListPausedWorkers;
+use wire::scm::operator::{ListDatanodes, OperationalInfo};
+use wire::storage::scrub::{GetScrubRequest, SCRUB_WORKER, StartScrub};
 
 use crate::context::AdminContext;
 use crate::error::ApiResult;

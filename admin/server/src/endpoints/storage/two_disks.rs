@@ -3,10 +3,11 @@
 //! SCM expects three replicas, so it reports the containers of such a server as under-replicated,
 //! although no third replica can exist. Reports use these functions to correct that.
 
-use wire::domain::DiskSetStatus;
-use wire::operator::{
-    ContainerDetails, ContainerHealth, DatanodeInfo, ListDatanodes, LivenessInfo, ReplicaInfo,
+use wire::cluster::node::LivenessInfo;
+use wire::scm::operator::{
+    ContainerDetails, ContainerHealth, DatanodeInfo, ListDatanodes, ReplicaInfo,
 };
+use wire::storage::domain::DiskSetStatus;
 
 use crate::context::AdminContext;
 use crate::error::ApiResult;

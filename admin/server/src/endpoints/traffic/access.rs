@@ -16,7 +16,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, GatewayCall, RefusedRequest};
 use wire::ids::OmGroupId;
-use wire::operator::GetOmOverview;
+use wire::om::operator::GetOmOverview;
 use wire::status::{Failure, Status};
 
 use crate::context::AdminContext;

@@ -15,8 +15,8 @@ use client::service::CallError;
 use futures_util::StreamExt;
 use wire::clock::{self, UnixMs};
 use wire::gateway::{self, GatewayCall, Period, Span};
-use wire::latency::Latencies;
-use wire::load::{Callers, GetCallers};
+use wire::monitoring::latency::Latencies;
+use wire::monitoring::load::{Callers, GetCallers};
 
 use crate::context::{AdminContext, page_size};
 use crate::endpoints::traffic::access::{call_all, gateways};

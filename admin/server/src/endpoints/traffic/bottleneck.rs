@@ -15,12 +15,13 @@ use client::service::call_node;
 use futures_util::future::{join, join_all};
 use futures_util::try_join;
 use tokio::time::timeout;
+use wire::cluster::node::LivenessInfo;
+use wire::cluster::upgrade::{ListProcesses, ProcessInfo};
 use wire::host::HostPort;
-use wire::load::{
+use wire::monitoring::load::{
     Callers, MeasureNode, MeasureRequests, NodeLoad, RequestSamples, SAMPLES, Traffic,
 };
-use wire::operator::{DatanodeInfo, GetRepair, ListDatanodes, LivenessInfo};
-use wire::upgrade::{ListProcesses, ProcessInfo};
+use wire::scm::operator::{DatanodeInfo, GetRepair, ListDatanodes};
 
 use crate::context::{AdminContext, CALL_TIMEOUT};
 use crate::endpoints::traffic::activity::{collect, top_callers};

@@ -16,17 +16,17 @@ use client::session::Session;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use wire::block::*;
-use wire::chunk::{BlockDigest, ChunkRun};
 use wire::cluster_key::ClusterKey;
-use wire::datanode::{BlockReceipt, ReadBlock, WriteBlock};
-use wire::erasure::{ErasureCode, WriteCoding};
-use wire::health::{DiskFigures, ProbedDisks};
 use wire::host::HostPort;
 use wire::ids::*;
 use wire::limits::CHUNK_BYTES;
 use wire::om::{BucketRef, LayoutPage, Loan, OmReply, OmRequest, TakeLoan};
 use wire::status::{Failure, Status};
+use wire::storage::block::*;
+use wire::storage::chunk::{BlockDigest, ChunkRun};
+use wire::storage::datanode::{BlockReceipt, ReadBlock, WriteBlock};
+use wire::storage::erasure::{ErasureCode, WriteCoding};
+use wire::storage::health::{DiskFigures, ProbedDisks};
 
 /// Maximum size of a block in bytes.
 pub(crate) const BLOCK_MAX: u64 = 3 << 20;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use consensus::{Entry, Group, GroupConfig, RecoveryPlanner, Restoration, StateMachine};
 use store::{MemoryStore, ReadView, Rows, StoreError, Table, WriteBatch};
-use wire::recovery::Era;
+use wire::cluster::recovery::Era;
 
 pub(crate) const REGISTER: Table = Table::new(0, "register");
 pub(crate) const COUNTER: Table = Table::new(1, "counter");

@@ -16,7 +16,7 @@ use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use platform::watch;
 use uuid::Uuid;
-use wire::group::Member;
+use wire::cluster::group::Member;
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
 

@@ -15,12 +15,12 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
+use wire::cluster::group::Member;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::ClusterKey;
-use wire::group::Member;
 use wire::host::HostPort;
 use wire::ids::ClusterId;
 use wire::status::{Failure, Status};
-use wire::upgrade::FeatureLevel;
 
 pub(crate) fn key() -> ClusterKey {
     ClusterKey::new(ClusterId::default(), [1; 32])

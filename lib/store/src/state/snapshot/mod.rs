@@ -31,10 +31,10 @@ use bytes::Bytes;
 use platform::disk::OpenMode;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-use wire::group::Member;
+use wire::cluster::group::Member;
+use wire::cluster::recovery::{LogCursor, Position};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::message_pack;
-use wire::recovery::{LogCursor, Position};
-use wire::upgrade::FeatureLevel;
 
 use self::records::RowRecord;
 use self::sort::RowSorter;

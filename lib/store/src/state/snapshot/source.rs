@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, stream};
-use platform::pages::{ReadFrom, Walk};
-use platform::scan::{ScanShare, ScanSpeed};
+use platform::database::pages::{ReadFrom, Walk};
+use platform::database::scan::{ScanShare, ScanSpeed};
 use platform::task;
 use tokio::sync::mpsc;
 use tokio::time::timeout;

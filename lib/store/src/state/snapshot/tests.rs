@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use futures_util::StreamExt;
+use platform::database::pages::ReadFrom;
+use platform::database::scan::ScanSpeed;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
-use platform::pages::ReadFrom;
-use platform::scan::ScanSpeed;
 use platform::simulated::SimulatedDisk;
 use proptest::prelude::*;
 

@@ -32,9 +32,9 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use platform::disk::{BlockFile, OpenMode, is_process_error, write_zeros};
-use wire::block::Replication;
 use wire::ids::{BlockId, ContainerId, Generation, LocalId};
 use wire::scm::{RepairReport, ReplicaCondition, ReplicaReport, UNREADABLE_BLOCKS_MAX};
+use wire::storage::block::Replication;
 
 use crate::disk::Disk;
 use crate::disk::space::SpaceUse;
@@ -763,7 +763,7 @@ pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
 /// Stands for an extent that is not known yet.
 pub(crate) const EMPTY_EXTENT: Extent =
-    Extent { offset: 0, size: 0, length: 0, digest: wire::chunk::BlockDigest(0) };
+    Extent { offset: 0, size: 0, length: 0, digest: wire::storage::chunk::BlockDigest(0) };
 
 fn take(state: &mut ContainerInner, local: LocalId, size: u64) -> u64 {
     let offset = state.next_offset;

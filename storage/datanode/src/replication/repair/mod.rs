@@ -34,10 +34,10 @@ use std::time::Duration;
 use client::block_reader::is_permanent;
 use client::service::Datanodes;
 use platform::task;
-use wire::erasure::Shard;
 use wire::ids::LocalId;
 use wire::scm::RepairOrder;
 use wire::status::Failure;
+use wire::storage::erasure::Shard;
 
 use self::extent::{NewExtent, RepairedBlock};
 use self::sources::Sources;

@@ -12,14 +12,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::block_reader::BlockSources;
 use client::service::{Datanodes, ReplicaStream};
-use wire::block::ContainerLocation;
-use wire::chunk::BlockDigest;
-use wire::datanode::{FetchReplica, FetchScope, ReplicaPiece};
-use wire::erasure::{CodedContainer, Shard};
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::scm::RepairOrder;
 use wire::status::{Failure, Status};
+use wire::storage::block::ContainerLocation;
+use wire::storage::chunk::BlockDigest;
+use wire::storage::datanode::{FetchReplica, FetchScope, ReplicaPiece};
+use wire::storage::erasure::{CodedContainer, Shard};
 
 use super::BlockIds;
 use crate::block::stored_block::{ChunkList, StoredBlock};

@@ -15,15 +15,17 @@ use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
-use wire::block::{BlockClaim, BlockEntry, BlockOperation, BlockToken, Replication, TokenKey};
-use wire::chunk::ChunkRun;
-use wire::datanode::{FetchReplica, FetchScope, ReadBlock, WriteBlock};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
-use wire::scm::ReplicaReport;
 use wire::scm::{
-    DatanodeAction, DatanodeCommand, HeartbeatReply, RegistrationReply, ScmReply, ScmRequest,
+    DatanodeAction, DatanodeCommand, HeartbeatReply, RegistrationReply, ReplicaReport, ScmReply,
+    ScmRequest,
 };
 use wire::status::{Failure, Status};
+use wire::storage::block::{
+    BlockClaim, BlockEntry, BlockOperation, BlockToken, Replication, TokenKey,
+};
+use wire::storage::chunk::ChunkRun;
+use wire::storage::datanode::{FetchReplica, FetchScope, ReadBlock, WriteBlock};
 use wire::world::World;
 
 /// An SCM that gives out a token key and the commands of the test.
@@ -379,7 +381,7 @@ impl TestDatanode {
     }
 }
 
-fn entry(block: BlockId, receipt: wire::datanode::BlockReceipt) -> BlockEntry {
+fn entry(block: BlockId, receipt: wire::storage::datanode::BlockReceipt) -> BlockEntry {
     BlockEntry {
         block,
         offset: 0,

@@ -1,9 +1,9 @@
 //! Erasure coding: conversions, rebuilt shards, and shards after a restore.
 
-use wire::block::Replication;
-use wire::erasure::{CodeChoice, ErasureCode, Shard};
 use wire::ids::{ContainerId, Generation};
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
+use wire::storage::erasure::{CodeChoice, ErasureCode, Shard};
 
 use super::*;
 use crate::command::{

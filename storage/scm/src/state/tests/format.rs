@@ -6,11 +6,11 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use wire::block::Replication;
-use wire::domain::FailureDomain;
 use wire::ids::{ContainerId, Generation, LeaseId, LocalId, PipelineId};
 use wire::message_pack;
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
+use wire::storage::domain::FailureDomain;
 
 use super::{
     add_token_key, begin_copy, close, datanode, decommission, delete, delete_replicas, end_copy,
@@ -119,7 +119,7 @@ fn the_failure_domain_keeps_its_bytes() {
 
 #[test]
 fn the_pause_of_a_worker_keeps_its_bytes() {
-    let pause = wire::worker::PauseWorker { name: "repair".to_owned(), is_paused: true };
+    let pause = wire::cluster::worker::PauseWorker { name: "repair".to_owned(), is_paused: true };
     assert_eq!(encode(&Command::PauseWorker(pause)), b"\x81\xabPauseWorker\x92\xa6repair\xc3");
 }
 

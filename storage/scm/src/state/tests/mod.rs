@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use consensus::LogRecorder;
 use store::{MemoryStore, Rows};
 use uuid::Uuid;
-use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId};
+use wire::storage::block::{DatanodeAddress, Replication};
 
 use super::{Reply, apply};
 use crate::command::{self, Command};

@@ -1,8 +1,8 @@
 //! The records of nodes.
 
 use uuid::Uuid;
+use wire::cluster::node::{RegisterNode, Role};
 use wire::ids::NodeId;
-use wire::node::{RegisterNode, Role};
 
 use super::{TestScmState, forget_datanode, register};
 use crate::command::Command;

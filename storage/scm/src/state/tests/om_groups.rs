@@ -1,6 +1,6 @@
 //! Each container belongs to one OM group.
 
-use wire::recovery::OmEra;
+use wire::cluster::recovery::OmEra;
 use wire::scm::ContainerState;
 
 use super::restore::{FLOOR, adopt, found, restore};

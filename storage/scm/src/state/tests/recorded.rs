@@ -2,9 +2,9 @@
 //! with that release would have different rows.
 
 use consensus::RecordedLogs;
-use wire::domain::FailureDomain;
+use wire::cluster::worker::PauseWorker;
 use wire::ids::ContainerId;
-use wire::worker::PauseWorker;
+use wire::storage::domain::FailureDomain;
 
 use super::{TestScmState, close, delete, grant, pass, register, replica_key, seal};
 use crate::command::{Command, KeepReplica, ReinstateReplica, SetFailureDomain};

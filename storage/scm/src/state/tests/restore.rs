@@ -1,16 +1,16 @@
 //! Tests of a restored SCM whose datanodes are ahead of its rows.
 
-use wire::block::Replication;
 use wire::ids::{ContainerId, Generation};
 use wire::scm::ContainerState;
+use wire::storage::block::Replication;
 
 use super::{
     Reply, TestScmState, add_token_key, begin_copy, close, datanode, delete, delete_replicas,
     give_back, grant, invalidate, register, retire, seal,
 };
 use crate::command::{AdoptReplicas, Command, FoundReplica, PassDeletions};
-use crate::schema::ReplicaState::{self, Invalid, Valid};
-use crate::schema::{RestoreRow, encode};
+use crate::schema::ReplicaState::{Invalid, Valid};
+use crate::schema::{ReplicaState, RestoreRow, encode};
 use crate::state::restore;
 
 pub(super) const FLOOR: u64 = 1_700_000_000_000;

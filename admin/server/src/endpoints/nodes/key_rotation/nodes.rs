@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use admin_api::{Reason, Service};
-use wire::group::MemberRole;
+use wire::cluster::group::MemberRole;
+use wire::cluster::node::{ListNodes, NodeInfo, NodeState, UnregisterNode};
+use wire::cluster::recovery::SurveyNode;
+use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses};
 use wire::host::HostPort;
-use wire::node::{ListNodes, NodeInfo, NodeState, UnregisterNode};
 use wire::om::OmGroupInfo;
-use wire::recovery::SurveyNode;
-use wire::upgrade::{FeatureLevel, GetFeatureLevel, ListProcesses};
 
 use super::{call_all, stopped};
 use crate::context::AdminContext;

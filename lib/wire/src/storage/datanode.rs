@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::{BlockToken, Replication};
-use crate::chunk::{BlockDigest, ChunkRun};
-use crate::erasure::Shard;
 use crate::ids::{BlockId, ContainerId, Generation, LocalId};
+use crate::storage::block::{BlockToken, Replication};
+use crate::storage::chunk::{BlockDigest, ChunkRun};
+use crate::storage::erasure::Shard;
 
 /// Writes a block. Its data follows as [`ChunkRun`]s.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::DatanodeAddress;
 use crate::host::HostPort;
+use crate::storage::block::DatanodeAddress;
 
 /// The number of samples in a measurement.
 pub const SAMPLES: u32 = 50;

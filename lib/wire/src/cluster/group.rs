@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::clock::UnixMs;
+use crate::cluster::recovery::BackupStatus;
 use crate::host::HostPort;
-use crate::recovery::BackupStatus;
 
 /// A replica of a group. If a node loses its data, it must join again with a new
 /// raft id and a new incarnation.
@@ -196,4 +196,15 @@ pub enum MembershipChange {
         /// Remove it even if the others have no active quorum.
         force: bool,
     },
+}
+
+/// Asks for the state of a Raft group. Every replica answers with its own view.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetGroup {}
+
+/// Makes another voter the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferLeadership {
+    /// The raft id of the new leader. None chooses the voter with the most complete log.
+    pub raft_id: Option<u64>,
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::DatanodeAddress;
 use crate::host::HostPort;
 use crate::ids::DatanodeId;
+use crate::storage::block::DatanodeAddress;
 
 /// A disk or link is stalled when its next progress is overdue by this long. Suspecting it costs
 /// little, and a client hardly notices a second.

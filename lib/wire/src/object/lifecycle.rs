@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
 use crate::message_pack;
-use crate::storage_class::StorageClass;
+use crate::object::storage_class::StorageClass;
 
 /// Minimum size in bytes of what a transition moves, as on AWS. A rule with a filter for sizes
 /// replaces it.

@@ -9,9 +9,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
-use crate::domain::NodeUrls;
 use crate::host::HostPort;
 use crate::ids::{ClusterId, DatanodeId, NodeId};
+use crate::storage::domain::NodeUrls;
 
 /// A part of the service that a process can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,40 +2,42 @@
 //!
 //! Each container belongs to the OM group that its id names. "OM" means that group here.
 
+pub mod operator;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Sum;
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::{
-    BlockToken, ContainerLocation, DatanodeAddress, Pipeline, ReplicaLocation, Replication,
-    TokenKey,
-};
 use crate::call::service_calls;
 use crate::clock::UnixMs;
-use crate::domain::SetFailureDomain;
-use crate::erasure::{GetCoding, SetCoding, Shard, WriteCoding};
-use crate::group::{GroupInfo, MembershipChange};
-use crate::health::{DiskFigures, ProbeTargets, ReportLinks};
-use crate::ids::{
-    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId,
-};
-use crate::node::{ListNodes, NodeInfo, RegisterNode, RemoveNode, UnregisterNode};
-use crate::operator::{
-    CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
-    GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
-    PipelineInfo, RepairInfo, ScmOverview, SetDatanode, TransferLeadership,
-};
-use crate::reconcile::{
-    ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
-};
-use crate::recovery::{GroupReply, GroupRequest, OmEra};
-use crate::scrub::{GetScrubRequest, ScrubReport, StartScrub};
-use crate::upgrade::{
+use crate::cluster::group::{GetGroup, GroupInfo, MembershipChange, TransferLeadership};
+use crate::cluster::node::{ListNodes, NodeInfo, RegisterNode, RemoveNode, UnregisterNode};
+use crate::cluster::recovery::{GroupReply, GroupRequest, OmEra};
+use crate::cluster::upgrade::{
     FeatureLevel, GetFeatureLevel, ListProcesses, ProcessInfo, RaiseFeatureLevel, ReportProcess,
     ReportReply,
 };
-use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker};
+use crate::cluster::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker};
+use crate::ids::{
+    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, OmGroupId,
+};
+use crate::scm::operator::{
+    CloseContainer, CodingInfo, ContainerDetails, DatanodeInfo, GetContainers, GetRepair,
+    GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
+    PipelineInfo, RepairInfo, ScmOverview, SetDatanode,
+};
+use crate::storage::block::{
+    BlockToken, ContainerLocation, DatanodeAddress, Pipeline, ReplicaLocation, Replication,
+    TokenKey,
+};
+use crate::storage::domain::SetFailureDomain;
+use crate::storage::erasure::{GetCoding, SetCoding, Shard, WriteCoding};
+use crate::storage::health::{DiskFigures, ProbeTargets, ReportLinks};
+use crate::storage::reconcile::{
+    ConfirmRestore, GetRestoreUnconfirmed, OrphanCandidates, TakeOrphanCandidates, UnlistedBlocks,
+};
+use crate::storage::scrub::{GetScrubRequest, ScrubReport, StartScrub};
 
 /// The state of a container. Apart from [`Self::Standby`], it only moves forward in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]

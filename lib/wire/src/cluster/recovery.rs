@@ -10,13 +10,13 @@ use serde_bytes::ByteBuf;
 
 use crate::call::service_calls;
 use crate::clock::UnixMs;
-use crate::diagnostics::{GetRecentLog, GetSettings, LogEntry, Setting};
-use crate::group::{GroupInfo, ProtectionState};
+use crate::cluster::group::{GroupInfo, ProtectionState};
+use crate::cluster::key_rotation::{AdvanceKey, GetKeyState, KeyState};
+use crate::cluster::node::ProcessIdentity;
 use crate::host::HostPort;
 use crate::ids::{ClusterId, OmGroupId};
-use crate::key_rotation::{AdvanceKey, GetKeyState, KeyState};
-use crate::load::{MeasureNode, NodeLoad};
-use crate::node::ProcessIdentity;
+use crate::monitoring::diagnostics::{GetRecentLog, GetSettings, LogEntry, Setting};
+use crate::monitoring::load::{MeasureNode, NodeLoad};
 use crate::status::{Failure, Status};
 
 /// A part of a store's life. One begins with the founding, and another with each recovery.

@@ -10,12 +10,12 @@ use cmac::{Cmac, KeyInit, Mac};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::chunk::BlockDigest;
 use crate::clock::UnixMs;
-use crate::erasure::{CodedContainer, ErasureCode, is_first};
 use crate::host::HostPort;
 use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, SessionId};
 use crate::limits::CLOCK_SKEW_MS;
+use crate::storage::chunk::BlockDigest;
+use crate::storage::erasure::{CodedContainer, ErasureCode, is_first};
 
 /// An entry of a key's block list: a part of a stored block. The entries are in
 /// the order of the object's bytes.

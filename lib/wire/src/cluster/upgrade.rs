@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use crate::domain::NodeHardware;
+use crate::cluster::node::{ProcessIdentity, Standing};
+use crate::cluster::worker::ReportWorkers;
 use crate::host::HostPort;
-use crate::node::{ProcessIdentity, Standing};
-use crate::worker::ReportWorkers;
+use crate::storage::domain::NodeHardware;
 
 /// See [`FeatureLevel::add_test_level`].
 static HAS_TEST_LEVEL: AtomicBool = AtomicBool::new(false);
@@ -95,7 +95,7 @@ pub struct ReportProcess {
     pub is_rotating_key: bool,
     /// Absent for a single server, and in the report of one disk. SCM updates the node's record from it.
     pub identity: Option<ProcessIdentity>,
-    /// See [`crate::node::NodeInfo::duplicate_at`].
+    /// See [`crate::cluster::node::NodeInfo::duplicate_at`].
     pub duplicate_at: Option<HostPort>,
 }
 

@@ -17,7 +17,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use wire::domain::StateMemory;
+use wire::storage::domain::StateMemory;
 
 use crate::disk::BlockFile;
 use crate::machine::is_simulated;

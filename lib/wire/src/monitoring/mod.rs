@@ -1,0 +1,5 @@
+//! Measurements and diagnostics that nodes report to operators.
+
+pub mod diagnostics;
+pub mod latency;
+pub mod load;

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::http::Throttle;
 use client::key_writer::WriterConfig;
 use parking_lot::RwLock;
 use platform::worker::Workers;
+use rpc::http::Throttle;
 use wire::host::HostPort;
 use wire::limits::{BLOCK_BYTES_DEFAULT, CHUNK_BYTES, COMMIT_BLOCKS_MAX};
 use wire::om::{BucketInfo, RootKey, StorageClass, UserId};
@@ -139,9 +139,8 @@ pub struct MinioMode {
 #[async_trait::async_trait]
 pub trait DatanodeList: std::fmt::Debug + Send + Sync {
     /// Returns all datanodes as SCM knows them now.
-    async fn list(
-        &self,
-    ) -> Result<Vec<wire::scm::operator::DatanodeInfo>, client::service::CallError>;
+    async fn list(&self)
+    -> Result<Vec<wire::scm::operator::DatanodeInfo>, rpc::service::CallError>;
 }
 
 /// Where the web console is.

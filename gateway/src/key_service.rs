@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::service::CallError;
-use client::session::Session;
+use rpc::service::CallError;
+use rpc::session::Session;
 use serde_bytes::ByteBuf;
 use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, OpenDataKey, SealDataKey, UserId};
 

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::CallError;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::CallError;
 use wire::om::{KEY_USES_PER_COMMAND, NoteKeyUse};
 use wire::status::{Failure, Status};
 

@@ -13,11 +13,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::CallError;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use platform::task;
 use platform::worker::{self, Progress, Spec, Worker};
+use rpc::service::CallError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use client::service::OmService;
 use platform::disk::DiskIo;
 use platform::worker::Workers;
+use rpc::service::OmService;
 use wire::cluster_key::ClusterKey;
 use wire::ids::{ClusterId, OmGroupId};
 use wire::limits::{BLOCK_BYTES_MAX, SESSION_SILENCE_MS};

@@ -13,8 +13,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::service::{CallError, wrong_reply};
 use futures_util::future::try_join_all;
+use rpc::service::{CallError, wrong_reply};
 use store::ReadView;
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep_until};

@@ -1,8 +1,8 @@
 //! The errors of this crate: why OM could not be opened, and how errors of consensus become
 //! replies.
 
-use client::service::CallError;
 use consensus::{OpenError, ProposeError};
+use rpc::service::CallError;
 use store::StoreError;
 use wire::om::Rejection;
 use wire::status::{Failure, Status};

@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::service::{CallError, call_om, wrong_reply};
 use futures_util::future::try_join_all;
+use rpc::service::{CallError, call_om, wrong_reply};
 use serde_bytes::ByteBuf;
 use store::{ReadView, Rows};
 use wire::cluster::group::MemberRole;

@@ -10,10 +10,10 @@
 
 use std::sync::{Arc, Weak};
 
-use client::service::ScmService;
 use consensus::{Group, GroupConfig, LeaderTerms, Leadership};
 use futures_util::future::BoxFuture;
 use platform::{task, watch, worker};
+use rpc::service::ScmService;
 use wire::cluster::worker::OM_STATE_WORKER;
 
 use crate::config::OmConfig;
@@ -89,8 +89,8 @@ mod tests {
     use std::time::Duration;
 
     use async_trait::async_trait;
-    use client::service::{CallError, OmService, call_om};
     use parking_lot::Mutex;
+    use rpc::service::{CallError, OmService, call_om};
     use tempfile::TempDir;
     use wire::cluster::group::GetGroup;
     use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId};

@@ -14,18 +14,16 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::batch::CallBatcher;
-use client::service::{CallError, ScmService};
-use consensus::{
-    Group, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError,
-    SnapshotStream,
-};
+use consensus::{Group, GroupStatus, LeaderTask, Leadership, Priority, ProposeError, ReadError};
 use parking_lot::RwLock;
 use platform::database::scan::{ScanSpeed, StepDeadline};
 use platform::{task, watch};
+use rpc::batch::CallBatcher;
+use rpc::service::{CallError, ScmService};
 use store::{ReadView, StoreError, Table};
 use wire::clock;
 use wire::cluster::group::{GroupInfo, MemberRole};
+use wire::cluster::peer::{PeerEndpoint, SnapshotStream};
 use wire::cluster::recovery::OmEra;
 use wire::cluster::worker::WorkerStatus;
 use wire::host::HostPort;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use client::failover::ScmClient;
-use client::router::OmRouter;
-use client::service::{CallError, Datanodes, call_om, call_scm};
 use consensus::GroupService;
 use parking_lot::Mutex;
 use platform::task::{self, JoinHandle};
 use platform::worker::{self, Worker, Workers};
+use rpc::failover::ScmClient;
+use rpc::router::OmRouter;
+use rpc::service::{CallError, Datanodes, call_om, call_scm};
 use tokio::time::sleep;
 use wire::cluster::recovery::{GroupReply, GroupRequest, Stamp};
 use wire::status::{Failure, Status};

@@ -7,10 +7,10 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::sync::Arc;
 
-use client::service::{DatanodeService, Datanodes, OmService, ScmService};
 use datanode::{Datanode, DatanodeConfig};
 use gateway::GatewayConfig;
 use meta::OmConfig;
+use rpc::service::{DatanodeService, Datanodes, OmService, ScmService};
 use scm::ScmConfig;
 use wire::ids::OmGroupId;
 

@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use admin::Readiness;
 use anyhow::{Context, anyhow};
-use client::http::{Throttle, serve_operators};
 use futures_util::future::LocalBoxFuture;
 use gateway::{ConsoleLocation, GatewayConfig};
 use platform::machine::Machine;
@@ -22,6 +21,7 @@ use platform::memory;
 use platform::net::Listener;
 use platform::task::{self, AbortOnDropHandle, JoinHandle};
 use platform::worker::{self, Workers};
+use rpc::http::{Throttle, serve_operators};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use wire::cluster_key::ClusterKey;
 use wire::storage::domain::NodeUrls;
@@ -326,7 +326,7 @@ impl Node {
 
     /// Returns whether the store is closed after a recovery.
     pub async fn is_closed(&self) -> bool {
-        let status = client::service::call_om(
+        let status = rpc::service::call_om(
             &**self.roles.om.first(),
             wire::storage::reconcile::GetReconciliation {},
         );

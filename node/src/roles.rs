@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use admin::{Gateways, Readiness};
 use anyhow::{Context, bail};
-use client::failover::{OmClient, ScmClient};
-use client::http::tls::Tls;
-use client::http::{self, GatewayStub, NodeStub, Transport as Stubs, TransportConfig};
-use client::router::OmRouter;
-use client::service::{Datanodes, GatewayService, NodeService};
 use platform::task::AbortOnDropHandle;
 use platform::worker::Workers;
+use rpc::failover::{OmClient, ScmClient};
+use rpc::http::tls::Tls;
+use rpc::http::{self, GatewayStub, NodeStub, Transport as Stubs, TransportConfig};
+use rpc::router::OmRouter;
+use rpc::service::{Datanodes, GatewayService, NodeService};
 use tokio_util::sync::CancellationToken;
 use wire::host::HostPort;
 use wire::ids::OmGroupId;

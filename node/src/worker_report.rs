@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::failover::ScmClient;
-use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker, Workers};
+use rpc::failover::ScmClient;
+use rpc::service::call_scm;
 use tokio::sync::Notify;
 use wire::cluster::node::Standing;
 use wire::cluster::upgrade::{ProgramVersion, ReportProcess};

@@ -20,10 +20,10 @@ use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use client::http::{Holder, SignerName, UserSlot};
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
+use rpc::http::{Holder, SignerName, UserSlot};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

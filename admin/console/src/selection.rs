@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, Weak};
 
-use client::http::Holder;
 use parking_lot::Mutex;
+use rpc::http::Holder;
 use serde::Deserialize;
 use wire::names::{BucketName, KeyName};
 

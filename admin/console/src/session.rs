@@ -21,11 +21,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::http::Holder;
 use hmac::{Hmac, KeyInit, Mac};
 use http::HeaderMap;
 use http::header::COOKIE;
 use parking_lot::Mutex;
+use rpc::http::Holder;
 use sha2::{Digest, Sha256};
 use wire::clock::{self, UnixMs};
 

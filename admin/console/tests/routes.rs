@@ -11,10 +11,10 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
-use client::http::Holder;
 use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, SET_COOKIE};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
+use rpc::http::Holder;
 use tower::ServiceExt;
 use web_console::{Backend, CONSOLE_HEADER, ConsoleSettings, ROUTES, SIGN_IN, router};
 

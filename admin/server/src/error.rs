@@ -4,10 +4,10 @@
 use admin_api::{Reason, Refusal};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use client::http::Throttled;
-use client::service::CallError;
 use http::StatusCode;
 use http::header::RETRY_AFTER;
+use rpc::http::Throttled;
+use rpc::service::CallError;
 use wire::om::{IamErrorKind, Rejection};
 use wire::status::{Failure, Status};
 

@@ -12,11 +12,11 @@ use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
-use client::service::{CallError, GatewayService, OmService, ScmService};
 use futures_util::stream;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use rpc::service::{CallError, GatewayService, OmService, ScmService};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tower::ServiceExt;
@@ -593,7 +593,7 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     };
 
     let owner = UserId("root".into());
-    let om = client::router::OmRouter::new(fake.clone(), None);
+    let om = rpc::router::OmRouter::new(fake.clone(), None);
     let context = AdminContext::new(om, fake.clone(), key.clone(), Some(root), owner, 90);
     context.set_backups(fake.clone());
     let node = fake.clone();
@@ -634,7 +634,7 @@ impl admin::KeyIssuer for FakeIssuer {
 }
 
 #[async_trait]
-impl client::service::NodeService for FakeServices {
+impl rpc::service::NodeService for FakeServices {
     async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
         self.calls.lock().push(format!("node {}", request.name()));
         let (phase, key) = (KeyPhase::Settled, KeyId::of(&Default::default()));

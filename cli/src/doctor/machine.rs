@@ -8,10 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::http::tls::{Tls, TlsFiles};
 use node::config::{Config, Role};
 use platform::open_files;
 use platform::system::{UnsuitableFileSystem, unsuitable_file_system};
+use rpc::http::tls::{Tls, TlsFiles};
 use rustix::fs::statvfs;
 use tokio::time::Instant;
 use x509_parser::pem::Pem;

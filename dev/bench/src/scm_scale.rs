@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use client::service::call_scm;
 use consensus::{Entry, Group, GroupConfig, StateMachine};
 use harness::{Stopwatch, resident_bytes};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rpc::service::call_scm;
 use scm::{Scm, ScmConfig};
 use store::{StoreError, Table, WriteBatch};
 use tokio::sync::Mutex;

@@ -6,7 +6,7 @@
 
 use anyhow::{Result, anyhow, ensure};
 use bytes::Bytes;
-use client::http::read_packets;
+use rpc::http::read_packets;
 use tokio::runtime::Builder;
 use wire::cluster_key::ClusterKey;
 use wire::ids::ClusterId;

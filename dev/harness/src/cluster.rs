@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use client::failover::OmClient;
-use client::http::tls::{ClusterCertificates, Tls};
-use client::http::{OmStub, Transport, TransportConfig};
-use client::service::OmService;
+use rpc::failover::OmClient;
+use rpc::http::tls::{ClusterCertificates, Tls};
+use rpc::http::{OmStub, Transport, TransportConfig};
+use rpc::service::OmService;
 use s3_client::{Config, Credentials, Endpoint, PayloadMode, S3Client};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

@@ -35,8 +35,8 @@ use std::time::Duration;
 
 use admin_api::{FinalizeUpgrade, Service};
 use checker::{Condition, OpRequest, OpResponse, ReadVersions, RequestOptions};
-use client::service::{call_om, call_scm};
 use client::stripe::Stripe;
+use rpc::service::{call_om, call_scm};
 use tokio::time::{Instant, sleep};
 use wire::cluster::group::MemberRole;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};

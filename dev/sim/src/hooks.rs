@@ -12,9 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::{
-    CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService,
-};
 use consensus::ReplicaConfig;
 use datanode::{Datanode, DatanodeConfig};
 use futures_util::StreamExt;
@@ -23,6 +20,7 @@ use meta::OmConfig;
 use node::hooks::{DatanodeLinks, Hooks};
 use parking_lot::Mutex;
 use platform::task::Spawner;
+use rpc::service::{CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService};
 use scm::ScmConfig;
 use tokio::time::{Instant, sleep};
 use wire::cluster::upgrade::FeatureLevel;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::service::{call_om, call_scm};
+use rpc::service::{call_om, call_scm};
 use wire::ids::{ContainerId, LocalId};
 use wire::limits::PAGE_MAX;
 use wire::om::operator::ListContainerKeys;

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use admin_api::Service;
 use async_trait::async_trait;
-use client::service::{CallError, OmService, ScmService, call_om, call_scm, wrong_reply};
 use datanode::Datanode;
 use parking_lot::Mutex;
 use platform::task::Spawner;
+use rpc::service::{CallError, OmService, ScmService, call_om, call_scm, wrong_reply};
 use tokio::time::timeout;
 use wire::cluster::group::{GetGroup, GroupInfo};
 use wire::ids::{DatanodeId, OmGroupId};

@@ -19,7 +19,6 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use client::service::call_scm;
 use datanode::format::extent::{ContainerHeader, ExtentHeader, HEADER_BYTES, PAGE_BYTES};
 use datanode::format::layout::layout;
 use platform::disk::{DiskIo, OpenMode};
@@ -27,6 +26,7 @@ use platform::simulated::SimulatedDisk;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
+use rpc::service::call_scm;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::limits::CHUNK_BYTES;
 use wire::scm::ContainerState;

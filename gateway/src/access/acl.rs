@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use auth::{AclArguments, Ownership};
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::om::{Acl, BucketInfo, FindUsers, Grantee, KeyInfo, UserId, UserInfo, UserName};
 
 use crate::access::authentication::Caller;

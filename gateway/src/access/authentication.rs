@@ -21,11 +21,11 @@ use auth::{
     AuthError, LoggedBucket, PayloadMode, Requester, SignatureInfo, SignatureSettings, SignatureV4,
     SigningKey, UnverifiedSignature, UserIdentity, VerifiedRequest,
 };
-use client::http::{AuthAttempt, ClientOrigin};
-use client::service::CallError;
 use http::request::Parts;
 use parking_lot::Mutex;
 use quick_cache::Equivalent;
+use rpc::http::{AuthAttempt, ClientOrigin};
+use rpc::service::CallError;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wire::clock::UnixMs;
 use wire::om::{

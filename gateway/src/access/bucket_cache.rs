@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use quick_cache::sync::Cache;
+use rpc::service::CallError;
 use tokio::time::Instant;
 use wire::names::{BucketName, S3_VOLUME};
 use wire::om::operator::{ListNamespaceBuckets, NamespaceBucket};

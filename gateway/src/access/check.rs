@@ -8,8 +8,8 @@ use auth::{
     AccessQuery, AccessVerdict, Action, ActionScope, ListingArguments, ObjectAccessInfo,
     RequestProperties, Requester, SignatureInfo, SignatureScheme,
 };
-use client::service::{CallError, GatewayService};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use rpc::service::{CallError, GatewayService};
 use wire::clock::{self, UnixMs};
 use wire::gateway::{AccessDecision, CheckAccess, GatewayReply, GatewayRequest};
 use wire::om::{

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::ids::BucketId;
 use wire::object::lifecycle::{Lifecycle, Rule};
 pub(crate) use wire::om::ENCRYPTION;

@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 
 use client::key_reader::KeyReader;
 use client::key_writer::{KeyWriter, LoanReturn};
-use client::service::{CallError, Datanodes, OmService};
-use client::session::Session;
 use delivery::minio::EventOrigin;
+use rpc::service::{CallError, Datanodes, OmService};
+use rpc::session::Session;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use wire::gateway::ClusterSpace;

@@ -11,8 +11,8 @@ use std::future::Future;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use client::service::CallError;
 use parking_lot::Mutex;
+use rpc::service::CallError;
 use tokio::time::Instant;
 
 /// The current look-ups, by subject.

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use auth::{Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo, UserIdentity};
-use client::http::tls::TlsSession;
-use client::http::{ClientOrigin, Holder, SignerName};
 use http::header::{AsHeaderName, CONTENT_TYPE, REFERER, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
+use rpc::http::tls::TlsSession;
+use rpc::http::{ClientOrigin, Holder, SignerName};
 use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};

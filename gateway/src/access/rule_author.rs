@@ -12,9 +12,9 @@ use auth::{
     AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, RequestProperties,
     Requester, SignatureInfo, SignatureScheme,
 };
-use client::service::CallError;
 use delivery::{DetailsFilter, ListingAccess, ListingQuestion};
 use futures_util::future::BoxFuture;
+use rpc::service::CallError;
 use wire::names::BucketName;
 use wire::om::{Change, GetPrincipal, IamErrorKind, Rejection, RuleAuthor, UserId, UserInfo};
 use wire::status::{Failure, Status};

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use auth::{AccessRules, Acl, Ownership, Permissions, Policy, PublicAccessBlock};
 use bytes::Bytes;
-use client::service::CallError;
+use rpc::service::CallError;
 use serde::de::DeserializeOwned;
 use wire::ids::BucketId;
 use wire::message_pack;

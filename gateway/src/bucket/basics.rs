@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use auth::{Action, Ownership, PublicAccessBlock};
-use client::service::CallError;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderName, StatusCode};
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
 use wire::names::BucketName;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::clock::UnixMs;
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::om::{KeyHead, KeyPage, ListItem, ListKeys, ObjectDetails};

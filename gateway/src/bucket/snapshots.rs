@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use auth::Action;
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use serde_json::{Value, json};
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::names::BucketName;

@@ -9,8 +9,8 @@
 //! request continues. The key is resolved once, after the signature was verified and before
 //! authorization, so policies judge the key that is used.
 
-use client::service::CallError;
 use http::Method;
+use rpc::service::CallError;
 use wire::ids::WriteId;
 use wire::names::{BucketName, KeyName};
 use wire::om::{BucketInfo, BucketRef, GetUpload, ListVersions, LookupKey, Rejection, VersionItem};

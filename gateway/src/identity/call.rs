@@ -5,7 +5,7 @@ use std::sync::Arc;
 use auth::{
     AccessVerdict, Permissions, Policy, PolicyError, Requester, ServiceCall, VerdictReason,
 };
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::om::OmCall;
 
 use super::form::Form;

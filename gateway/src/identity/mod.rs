@@ -28,9 +28,9 @@ mod xml;
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::header::{AUTHORIZATION, CACHE_CONTROL};
 use http::{HeaderValue, StatusCode};
+use rpc::service::CallError;
 use wire::om::{Edit, EntityChange, Rejection};
 
 use self::call::IdentityCall;

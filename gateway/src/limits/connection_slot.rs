@@ -12,8 +12,8 @@
 
 use std::sync::Arc;
 
-use client::http::PendingSlot;
 use parking_lot::Mutex;
+use rpc::http::PendingSlot;
 
 use crate::limits::budget::{Budget, BudgetGrant};
 use crate::limits::payer::Payer;

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use auth::SignatureScheme;
-use client::http::network_of;
+use rpc::http::network_of;
 
 /// Number of groups in an account. It is fixed, so that many links or addresses cannot make a
 /// budget large or slow.

@@ -12,8 +12,8 @@
 use std::sync::Arc;
 
 use auth::Action;
-use client::service::CallError;
 use http::{HeaderMap, HeaderName};
+use rpc::service::CallError;
 use wire::limits::PUT_BYTES_MAX;
 use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::om::{

@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::{HeaderValue, StatusCode};
+use rpc::service::CallError;
 use wire::limits::{DELETE_KEYS_MAX, KEY_NAME_BYTES_MAX};
 use wire::names::KeyName;
 use wire::om::{DeleteKeys, DeletedVersion, KeysDeleted, Rejection, WriteCondition};

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::key_reader::{PIECES_BYTES, READ_AHEAD_BYTES};
-use client::service::CallError;
 use futures_util::{StreamExt, stream};
+use rpc::service::CallError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use wire::limits::CHUNK_BYTES;

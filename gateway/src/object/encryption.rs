@@ -3,7 +3,7 @@
 //!
 //! Not here: headers (`protocol::encryption`), encryption itself (`body::encryption`).
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, DataKeyHolder, Encryption, UploadInfo};
 use wire::status::Status;
 

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use auth::Action;
-use client::service::CallError;
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
     CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, EXPIRES, HeaderName, HeaderValue, RANGE,
 };
 use http::{HeaderMap, StatusCode};
+use rpc::service::CallError;
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::names::KeyName;
 use wire::object::checksum::{Checksum, ChecksumAlgorithm};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::om::ListParts;
 
 use crate::access::request::RequestContext;

@@ -14,8 +14,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::{HeaderMap, StatusCode};
+use rpc::service::CallError;
 use wire::om::{KeySettings, LookupKey, WriteCondition};
 
 use crate::access::permission::AuthorizedBucket;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use auth::Action;
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use sha2::{Digest, Sha256};
 use wire::names::KeyName;
 use wire::om::{

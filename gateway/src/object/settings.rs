@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use wire::om::{ChangeSettings, KeyInfo, KeySettings, LookupKey, SettingsChange};
 
 use crate::access::acl::ObjectOwners;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::{HeaderMap, HeaderName, StatusCode};
+use rpc::service::CallError;
 use wire::ids::VersionId;
 use wire::limits::{PARTS_MAX, PUT_BYTES_MAX};
 use wire::names::KeyName;

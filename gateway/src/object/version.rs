@@ -1,7 +1,7 @@
 //! The version that a request names, and how responses tell which version was meant.
 
-use client::service::CallError;
 use http::{HeaderMap, HeaderName};
+use rpc::service::CallError;
 use wire::om::{BucketInfo, DeleteMarker, Rejection, VersionName};
 
 use crate::access::permission::{AttemptError, AuthorizedBucket};

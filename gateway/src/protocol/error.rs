@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use auth::redact::{self, REDACTED};
 use auth::{AuthError, PolicyError, UserIdentity};
-use client::http::Throttled;
-use client::service::CallError;
 use http::StatusCode;
+use rpc::http::Throttled;
+use rpc::service::CallError;
 use wire::names::NameError;
 use wire::om::{IamErrorKind, Rejection, SnapshotKind};
 use wire::status::{Failure, Status};

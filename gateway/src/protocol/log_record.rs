@@ -14,10 +14,10 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use auth::{SignatureScheme, redact};
-use client::http::tls::TlsSession;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use rpc::http::tls::TlsSession;
 use wire::clock::UnixMs;
 use wire::limits::KEY_NAME_BYTES_MAX;
 

@@ -30,8 +30,6 @@ use auth::SIGNED_HEADERS_MAX;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use client::http::tls::{MaybeTlsStream, Tls};
-use client::http::{ClientOrigin, Holder, PendingConnections, PendingSlot};
 use delivery::{Delivery, DeliveryContext};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -42,6 +40,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use platform::net::{Connection, Listener, socket_of};
+use rpc::http::tls::{MaybeTlsStream, Tls};
+use rpc::http::{ClientOrigin, Holder, PendingConnections, PendingSlot};
 use socket2::SockRef;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -54,14 +54,12 @@ use crate::access::rule_author::RuleAuthorAccess;
 use crate::key_use::KeyUse;
 use crate::limits::budget::Budget;
 use crate::limits::connection_slot::ConnectionSlot;
-use crate::log_delivery;
 use crate::logs::access_log::AccessLogCheck;
-use crate::metrics;
 use crate::protocol::response::on_body_end;
 use crate::server::header_case::HeaderCase;
 use crate::server::in_process::InProcessDial;
 use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
-use crate::service;
+use crate::{log_delivery, metrics, service};
 
 /// Connections without a signed request may be at most one in this many of `connections_max`.
 const UNAUTHENTICATED_PART: usize = 2;
@@ -143,7 +141,7 @@ impl Gateway {
     /// authenticated like any other. `peer` is the address that it came from.
     ///
     /// If the signature is right, the response has the signer as its extensions [`Holder`] and
-    /// [`SignerName`](client::http::SignerName).
+    /// [`SignerName`](rpc::http::SignerName).
     pub fn handle_console_request(
         self: Arc<Self>,
         request: Request,

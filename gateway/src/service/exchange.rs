@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use auth::UserIdentity;
 use axum::extract::Request;
-use client::http::ClientOrigin;
 use http::{Extensions, Method, Uri};
 use parking_lot::{Mutex, MutexGuard};
+use rpc::http::ClientOrigin;
 use wire::clock::UnixMs;
 use wire::monitoring::load::Traffic;
 

@@ -19,10 +19,10 @@
 //!
 //! Not here: other domains, under which every name is a bucket's (`protocol::target`).
 
-use client::http::ClientOrigin;
 use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::request::Parts;
+use rpc::http::ClientOrigin;
 use wire::names::BucketName;
 use wire::om::BucketInfo;
 

@@ -30,6 +30,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use rpc::load::LoadGuard;
+use rpc::service::Datanodes;
 use smallvec::SmallVec;
 use tokio::time::{sleep, timeout};
 use wire::ids::{BlockId, LocalId};
@@ -40,9 +42,7 @@ use wire::storage::chunk::{BlockDigest, ChunkRun};
 use wire::storage::datanode::ReadBlock;
 use wire::storage::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
 
-use crate::load::LoadGuard;
 use crate::metrics;
-use crate::service::Datanodes;
 use crate::stripe::{DESCRIPTOR_BYTES_MAX, Descriptor, Stripe, combine, slice_runs};
 
 /// Size of a chunk in bytes.

@@ -28,6 +28,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, stream};
+use rpc::health::HealthMonitor;
+use rpc::service::Datanodes;
 use tokio::time::{Instant, sleep_until};
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
@@ -37,10 +39,8 @@ use wire::storage::datanode::{BlockReceipt, WriteBlock};
 use wire::storage::erasure::{ErasureCode, Shard};
 use wire::storage::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIMEOUT};
 
-use crate::health::HealthMonitor;
 use crate::loans::{LentBlock, Loans};
 use crate::metrics;
-use crate::service::Datanodes;
 use crate::stripe::{Descriptor, Stripe, length_of, slice_runs};
 
 /// Maximum number of attempts that run at once.

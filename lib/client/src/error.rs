@@ -1,10 +1,9 @@
 //! Converts errors of OM to `Failure`, the error type of everything below S3. Its status tells
 //! callers what to do.
 
+use rpc::service::CallError;
 use wire::om::Rejection;
 use wire::status::{Failure, Status};
-
-use crate::service::CallError;
 
 /// Converts the error of a call that OM has no reason to reject. If the session has ended, the
 /// caller may start again.

@@ -36,6 +36,8 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use platform::task::{self, AbortOnDropHandle};
+use rpc::service::Datanodes;
+use rpc::session::Session;
 use smallvec::SmallVec;
 use wire::clock;
 use wire::ids::{ContainerId, WriteId};
@@ -51,8 +53,6 @@ use wire::storage::health::PROGRESS_TIMEOUT;
 use crate::block_reader::{BlockReader, BlockSources, ReadOptions, recoverability};
 use crate::error::failure_of;
 use crate::metrics;
-use crate::service::Datanodes;
-use crate::session::Session;
 
 /// The memory in bytes of a cursor that reads ahead as little as possible: the window that is being
 /// sent, and the next one.

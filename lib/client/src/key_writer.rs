@@ -15,6 +15,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use platform::task::{self, AbortOnDropHandle};
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::Datanodes;
+use rpc::session::Session;
 use tokio::time::{Instant, timeout};
 use wire::ids::{BlockId, BucketId, OmGroupId, WriteId};
 use wire::limits::BUCKET_CACHE_TTL;
@@ -29,8 +31,6 @@ use wire::storage::health::{PROGRESS_TIMEOUT, STALL_TIMEOUT};
 use crate::block_write::BlockWrite;
 use crate::error::failure_of;
 use crate::loans::{LentBlock, Loans};
-use crate::service::Datanodes;
-use crate::session::Session;
 use crate::stripe::{length_of, slice_runs};
 
 /// Maximum number of blocks of one body that are written at once.

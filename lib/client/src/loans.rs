@@ -24,6 +24,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use rpc::health::HealthMonitor;
+use rpc::load::{DatanodeLoads, LoadCounter, LoadGuard};
+use rpc::session::Session;
 use tokio::time::Instant;
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId, SessionId};
@@ -34,9 +37,6 @@ use wire::storage::block::{BlockToken, Pipeline, Replication};
 use wire::storage::health::STALL_TIMEOUT;
 
 use crate::error::failure_of;
-use crate::health::HealthMonitor;
-use crate::load::{DatanodeLoads, LoadCounter, LoadGuard};
-use crate::session::Session;
 
 /// The next loan is fetched when fewer ids than this are left.
 const LOW_WATER: u32 = 96;

@@ -1,4 +1,4 @@
-//! Metrics of key writers and readers and of calls between nodes, which `docs/metrics.md` explains.
+//! Metrics of key writers and readers, which `docs/metrics.md` explains.
 //! Users cannot choose the value of any label.
 
 use metrics::counter;
@@ -25,12 +25,4 @@ pub(crate) fn bytes_decoded(bytes: u64) {
 
 pub(crate) fn locations_refreshed() {
     counter!("client_locations_refreshed_total").increment(1);
-}
-
-pub(crate) fn call_refused(reason: &'static str) {
-    counter!("client_calls_refused_total", "reason" => reason).increment(1);
-}
-
-pub(crate) fn peer_clock_off(peer: &wire::host::HostPort) -> metrics::Gauge {
-    metrics::gauge!("client_peer_clock_off_seconds", "peer" => peer.to_string())
 }

@@ -11,11 +11,11 @@ use platform::worker::Workers;
 use store::ReplicaIdentity;
 use uuid::Uuid;
 use wire::cluster::group::Member;
+use wire::cluster::peer::PeerTransport;
 use wire::cluster::upgrade::FeatureLevel;
 
 use crate::error::OpenError;
 use crate::log::SMALL_SEGMENT_BYTES;
-use crate::peer::PeerTransport;
 use crate::stamps::KnownStamps;
 
 /// The maximum size of a command in bytes. Raft panics on a Ready that is much longer than this.

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use platform::disk::DiskIo;
 use wire::cluster::group::Member;
+use wire::cluster::peer::PeerTransport;
 use wire::cluster::upgrade::FeatureLevel;
 
 use crate::config::GroupConfig;
-use crate::peer::PeerTransport;
 use crate::stamps::KnownStamps;
 
 /// A replica's settings. The default is a sole voter that no other replica can reach.

@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use client::service::CallError;
 use futures_util::{StreamExt, stream};
 use metrics::counter;
 use parking_lot::Mutex;
 use platform::task::AbortOnDropHandle;
+use rpc::service::CallError;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 use wire::names::KeyName;

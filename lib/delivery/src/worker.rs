@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::CallError;
-use client::session::Session;
 use futures_util::future::BoxFuture;
 use http_client::Dial;
 use parking_lot::Mutex;
 use platform::task::{self, AbortOnDropHandle};
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::CallError;
+use rpc::session::Session;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::ids::BucketId;

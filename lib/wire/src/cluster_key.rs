@@ -7,7 +7,7 @@
 //!   signature.
 //! * The secret never appears in logs.
 //!
-//! Not here: the headers of a call (`client::http::auth`), encryption of stored secrets (meta), the
+//! Not here: the headers of a call (`rpc::http::auth`), encryption of stored secrets (meta), the
 //! steps of a rotation ([`crate::cluster::key_rotation`]).
 
 use std::fmt;

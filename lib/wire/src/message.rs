@@ -5,7 +5,7 @@
 //! [`Message`] are not generic, so they are compiled only once, in this crate.
 //!
 //! Not here: the encoding itself ([`crate::message_pack`]), signatures and lengths of messages
-//! (`client::http`).
+//! (`rpc::http`).
 
 use serde::{Deserialize, Serialize};
 

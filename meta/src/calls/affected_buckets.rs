@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use client::service::{CallError, call_om};
+use rpc::service::{CallError, call_om};
 use store::ReadView;
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, ENCRYPTION, FindUsers, ListEncryptionKeys, UserId, UserName,

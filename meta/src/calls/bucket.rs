@@ -1,6 +1,6 @@
 //! Creates and deletes a bucket, and reads it, its configurations and its quota.
 
-use client::service::CallError;
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use store::ReadView;
 use wire::om::{

@@ -10,9 +10,9 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use client::service::CallError;
 use platform::database::scan::StepDeadline;
 use platform::task;
+use rpc::service::CallError;
 use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;

@@ -4,7 +4,7 @@
 //! Not here: encryption of objects (gateway), sealing itself (see `seal`), rows (see
 //! `state::encryption_key`).
 
-use client::service::CallError;
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use wire::om::{
     CLUSTER_ENCRYPTION_KEY, ChangeEncryptionKey, DataKey, EncryptionKeyChange, EncryptionKeyInfo,

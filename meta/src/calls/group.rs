@@ -1,7 +1,7 @@
 //! Calls about OM's Raft group.
 
-use client::service::CallError;
 use consensus::GroupService;
+use rpc::service::CallError;
 use wire::cluster::group::{GetGroup, GroupInfo, MembershipChange, TransferLeadership};
 use wire::cluster::recovery::{GroupReply, GroupRequest};
 use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};

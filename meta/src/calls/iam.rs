@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use consensus::Priority;
+use rpc::service::CallError;
 use store::ReadView;
 use wire::om::{
     AccessKeyInfo, Account, AccountEdit, BucketIntervention, ChangeAccount, ChangeEntities,

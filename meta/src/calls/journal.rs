@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use client::service::CallError;
 use consensus::Priority;
 use futures_util::future::join_all;
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use store::{ReadView, StoreError};
 use tokio::time::{Instant, timeout_at};

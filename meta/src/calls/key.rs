@@ -1,7 +1,7 @@
 //! Calls that write, delete and find keys, and that let a gateway read their blocks.
 
-use client::service::CallError;
 use consensus::Priority;
+use rpc::service::CallError;
 use store::ReadView;
 use wire::clock;
 use wire::names::BucketName;

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::ids::{LeaseId, SessionId};
 use wire::om::{
     EndSession, Loan, OpenGroupSession, OpenSession, Rejection, RenewSession, TakeLoan,

@@ -28,7 +28,7 @@ mod user;
 mod validate;
 
 use async_trait::async_trait;
-use client::service::{CallError, OmService};
+use rpc::service::{CallError, OmService};
 use store::ReadView;
 use wire::call::Handler;
 use wire::om::{BucketRef, OmCall, OmReply, OmRequest, Rejection};

@@ -4,8 +4,8 @@
 
 use std::cmp::Ordering;
 
-use client::service::CallError;
 use futures_util::future::join_all;
+use rpc::service::CallError;
 use store::ReadView;
 use tokio::time::Instant;
 use wire::ids::OmGroupId;

@@ -1,6 +1,6 @@
 //! Reads rate limits, alerts and join tokens.
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::om::{
     AlertState, GetAlerts, GetTarget, JoinTokens, ListJoinTokens, ListRateLimits, RateLimits,
 };

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use client::service::CallError;
+use rpc::service::CallError;
 use store::{ReadView, Rows, StoreError};
 use wire::cluster::worker::LIFECYCLE_WORKER;
 use wire::limits::PAGE_MAX;

@@ -2,7 +2,7 @@
 //!
 //! Not here: the passes themselves (see `workers::reconciliation`).
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::cluster::worker::WorkerActivity;
 use wire::storage::reconcile::{
     ConfirmRestore, GetReconciliation, OpenStore, OrphanHold, ReconcileContainers,

@@ -10,7 +10,7 @@
 //! a recovery to A, a node with B raises OM to B, and then a node with C raises it to C. The order in
 //! which they start does not matter.
 
-use client::service::CallError;
+use rpc::service::CallError;
 use store::ReadView;
 use wire::cluster::upgrade::FeatureLevel;
 use wire::om::{KeyOrigin, PutUser, RootKey, RootKeyIntent, Secret, SyncRootKey};

@@ -1,7 +1,7 @@
 //! Changes, lists and compares the snapshots of a bucket.
 
-use client::service::CallError;
 use consensus::Priority;
+use rpc::service::CallError;
 use wire::om::{
     ChangeSnapshots, DiffPage, DiffSnapshot, ListSnapshots, SnapshotChange, SnapshotInfo,
     SnapshotList,

@@ -2,7 +2,7 @@
 //!
 //! Not here: sealing (see `seal`), rows (see `state::access`).
 
-use client::service::CallError;
+use rpc::service::CallError;
 use store::ReadView;
 use wire::om::{
     FindUsers, GetSigningKey, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, SignV2,

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use client::service::{ScmService, call_scm, wrong_reply};
 use parking_lot::{Mutex, RwLock};
 use platform::watch;
+use rpc::service::{ScmService, call_scm, wrong_reply};
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -11,8 +11,8 @@
 
 use std::ops::ControlFlow;
 
-use client::service::CallError;
 use futures_util::future::join_all;
+use rpc::service::CallError;
 use store::{ReadView, Rows, StoreError, Table};
 use wire::ids::VersionId;
 use wire::om::operator::{DamagedRow, UndecryptableRows};

@@ -32,11 +32,11 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::service::CallError;
 use futures_util::future::join_all;
 use platform::database::scan::StepDeadline;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::CallError;
 use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
 use wire::cluster::worker::LIFECYCLE_WORKER;

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use store::Table;
 use wire::clock;

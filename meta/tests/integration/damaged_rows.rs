@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use client::service::CallError;
 use meta::OmConfig;
 use redb::ReadableTable;
+use rpc::service::CallError;
 use tempfile::TempDir;
 use wire::object::checksum::Etag;
 use wire::object::version_id::VersionIdKey;

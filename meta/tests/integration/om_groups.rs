@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::failover::OmClient;
-use client::router::OmRouter;
-use client::service::{CallError, OmService, call_om};
-use client::session::Session;
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
+use rpc::failover::OmClient;
+use rpc::router::OmRouter;
+use rpc::service::{CallError, OmService, call_om};
+use rpc::session::Session;
 use tempfile::TempDir;
 use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 use wire::ids::OmGroupId;

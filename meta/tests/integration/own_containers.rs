@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::{ScmService, call_om};
 use meta::{Om, OmConfig};
+use rpc::service::{ScmService, call_om};
 use tempfile::TempDir;
 use wire::ids::{ContainerId, OmGroupId};
 use wire::limits::PAGE_MAX;

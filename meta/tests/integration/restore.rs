@@ -3,11 +3,11 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use client::service::CallError;
 use consensus::{GroupConfig, Restoration};
 use futures_util::StreamExt;
 use meta::{Om, OmConfig};
 use platform::disk::block_file;
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;
 use wire::cluster::recovery::Era;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use client::service::CallError;
 use meta::OmConfig;
 use platform::worker::Workers;
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use tempfile::TempDir;
 use wire::cluster::group::GetGroup;

@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::failover::{OmClient, ScmClient};
-use client::router::OmRouter;
-use client::service::{ScmService, call_om, call_scm};
 use platform::worker::{Progress, Spec, Worker};
+use rpc::failover::{OmClient, ScmClient};
+use rpc::router::OmRouter;
+use rpc::service::{ScmService, call_om, call_scm};
 use tokio::time::timeout;
 use wire::cluster::group::{GetGroup, GroupInfo};
 use wire::cluster::node::{ListNodes, LivenessInfo, NodeInfo, NodeState, Role};

@@ -1,14 +1,14 @@
 //! Probes other nodes, and tells SCM which of them do not answer. So a link that does not work is
 //! noticed even if nobody uses it.
 //!
-//! Not here: probing (`client::health`), who is blamed (`scm`).
+//! Not here: probing (`rpc::health`), who is blamed (`scm`).
 
 use std::sync::Arc;
 
-use client::failover::ScmClient;
-use client::health::HealthMonitor;
-use client::service::call_scm;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::failover::ScmClient;
+use rpc::health::HealthMonitor;
+use rpc::service::call_scm;
 use wire::host::HostPort;
 use wire::status::Failure;
 use wire::storage::health::{LINK_REPORT_INTERVAL, ReportLinks};

@@ -1,6 +1,6 @@
 //! How a node reaches the services of other nodes, and serves its own to them.
 //!
-//! Not here: starting the services (`roles`), the calls on the wire (`client::http`).
+//! Not here: starting the services (`roles`), the calls on the wire (`rpc::http`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,19 +8,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
-use client::failover::{Connector, OmClient, Routing, ScmClient};
-use client::http::{
+use platform::net::Listener;
+use rpc::failover::{Connector, OmClient, Routing, ScmClient};
+use rpc::http::{
     DatanodeLookup, DatanodeStub, OmStub, ScmStub, Transport as Stubs, TransportConfig, Verifier,
     datanodes_router, gateway_router, node_router, om_group_router, scm_relay_router, scm_router,
 };
-use client::relay::Relay;
-use client::router::GroupConnector;
-use client::service::{
+use rpc::peers::{HttpPeers, peer_router};
+use rpc::relay::Relay;
+use rpc::router::GroupConnector;
+use rpc::service::{
     DatanodeService, Datanodes, GatewayService, NodeService, OmService, ScmService,
 };
-use consensus::PeerEndpoint;
-use peers::{HttpPeers, peer_router};
-use platform::net::Listener;
+use wire::cluster::peer::PeerEndpoint;
 use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;

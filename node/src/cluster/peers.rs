@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::http::tls::Tls;
-use client::http::{NodeStub, Transport, TransportConfig};
-use client::service::call_node;
 use futures_util::future::join_all;
+use rpc::http::tls::Tls;
+use rpc::http::{NodeStub, Transport, TransportConfig};
+use rpc::service::call_node;
 use tokio::time::timeout;
 use wire::cluster::node::ProcessIdentity;
 use wire::cluster::recovery::{NodeSurvey, SurveyNode};

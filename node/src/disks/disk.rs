@@ -13,8 +13,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
-use client::failover::ScmClient;
-use client::service::{ChunkStream, DatanodeService, Datanodes, ReplicaStream, ScmService};
 use consensus::BackupFollower;
 use datanode::{Datanode, DatanodeConfig};
 use parking_lot::Mutex;
@@ -24,6 +22,8 @@ use platform::fence::Fence;
 use platform::fs;
 use platform::task::{self, AbortOnDropHandle};
 use platform::worker::Workers;
+use rpc::failover::ScmClient;
+use rpc::service::{ChunkStream, DatanodeService, Datanodes, ReplicaStream, ScmService};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use client::http::tls::{ClusterCertificates, Tls};
 use parking_lot::Mutex;
 use platform::{fs, watch};
+use rpc::http::tls::{ClusterCertificates, Tls};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
-use client::http::tls::{ClusterCertificates, Tls, TlsFiles};
 use futures_util::future::join_all;
 use platform::worker::Workers;
+use rpc::http::tls::{ClusterCertificates, Tls, TlsFiles};
 use x509_parser::parse_x509_certificate;
 
 use super::record::NodeIdentity;

@@ -9,12 +9,12 @@ use anyhow::{Context, bail, ensure};
 use axum::Router;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
-use client::http::ClientOrigin;
-use client::http::tls::TlsSession;
 use gateway::TrustedProxies;
 use http::StatusCode;
 use platform::fs;
 use platform::worker::Workers;
+use rpc::http::ClientOrigin;
+use rpc::http::tls::TlsSession;
 use tower::ServiceExt;
 
 use crate::config::{Admin, Config, Role};

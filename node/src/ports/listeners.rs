@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use client::http::tls::Tls;
 use gateway::ConsoleLocation;
 use platform::net::Listener;
+use rpc::http::tls::Tls;
 
 use crate::cluster::network::{bind, explain_bind};
 use crate::config::{Config, MINIO_ADMIN_PORT, Role};

@@ -3,8 +3,8 @@
 //! Not here: reading the variables (`config::minio_targets`).
 
 use anyhow::Context;
-use client::service::CallError;
-use client::session::Session;
+use rpc::service::CallError;
+use rpc::session::Session;
 use wire::om::{GetTarget, PutTarget, UserId, account_id};
 use wire::status::Status;
 

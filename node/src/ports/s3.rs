@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
-use client::router::OmRouter;
-use client::service::{CallError, OmService, ScmService, call_scm};
-use client::session::Session;
 use gateway::{
     AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
 };
 use platform::open_files;
+use rpc::router::OmRouter;
+use rpc::service::{CallError, OmService, ScmService, call_scm};
+use rpc::session::Session;
 use wire::cluster_key::ClusterKey;
 use wire::names::BucketName;
 use wire::om::{Authority, CreateBucket, NewBucketOptions, Rejection, UserId, UserInfo};

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use consensus::{
     BACKUP_INTERVAL, BackupConfig, BackupFollower, BackupStep, GroupConfig, GroupService,
-    SnapshotStream,
 };
 use futures_util::future::join_all;
 use futures_util::stream;
@@ -23,6 +22,7 @@ use platform::worker::{Progress, Spec, Worker};
 use tokio::sync::Notify;
 use wire::clock;
 use wire::cluster::group::ProtectionState;
+use wire::cluster::peer::SnapshotStream;
 use wire::cluster::recovery::{BackupStatus, DiskOffer, GroupReply, GroupRequest, StampVerdict};
 use wire::status::{Failure, Status};
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{BackupStream, Backups};
-use client::router::OmRouter;
-use client::service::ScmService;
 use futures_util::{StreamExt, stream};
 use platform::database::scan::ScanSpeed;
+use rpc::router::OmRouter;
+use rpc::service::ScmService;
 use tokio::time::{sleep, timeout};
 use wire::status::{Failure, Status};
 

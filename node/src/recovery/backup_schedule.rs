@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use client::service::{call_om, call_scm};
 use futures_util::StreamExt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -25,6 +24,7 @@ use platform::database::scan::ScanSpeed;
 use platform::disk::BlockFile;
 use platform::worker::{Progress, Spec, Worker};
 use platform::{fs, task};
+use rpc::service::{call_om, call_scm};
 use wire::clock::{self, UnixMs};
 use wire::cluster::worker::BACKUP_WORKER;
 use wire::ids::ClusterId;

@@ -23,11 +23,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::{CallError, ScmService, call_om};
 use consensus::GroupService;
 use futures_util::future::join_all;
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::{CallError, ScmService, call_om};
 use tokio::time::{Instant, sleep, timeout};
 use wire::clock;
 use wire::cluster::recovery::{

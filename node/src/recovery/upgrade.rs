@@ -14,9 +14,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
-use client::service::{call_om, call_scm};
 use platform::database::scan::ScanSpeed;
 use platform::{fs, task};
+use rpc::service::{call_om, call_scm};
 use wire::clock;
 use wire::cluster::upgrade::{FeatureLevel, GetFeatureLevel, RaiseFeatureLevel};
 

@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use admin::AdminContext;
 use admin_api::{Problem, ProblemCode, Severity, node_of};
-use client::router::OmRouter;
-use client::service::call_om;
 use futures_util::future::join_all;
 use gateway::{Alert, send_alert};
 use platform::bulkhead::run_detached;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::router::OmRouter;
+use rpc::service::call_om;
 use tokio::time::{Instant, timeout};
 use wire::clock::{UnixMs, now_ms};
 use wire::cluster::worker::ALERT_WORKER;

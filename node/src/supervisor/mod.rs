@@ -56,7 +56,7 @@ pub(crate) struct Supervisor {
     guard: Arc<RollbackGuard>,
     voters: Arc<VoterManager>,
     /// The snapshot that a recovery on another node is reading, and how many bytes it has read.
-    lent_snapshot: Mutex<Option<(u64, consensus::SnapshotStream)>>,
+    lent_snapshot: Mutex<Option<(u64, wire::cluster::peer::SnapshotStream)>>,
     /// Whether this start founds the store, or has only one directory to found it in.
     is_new: bool,
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::Readiness;
-use client::service::{OmService, call_om};
 use platform::task::{self, AbortOnDropHandle};
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::{OmService, call_om};
 use tokio::time::timeout;
 use wire::cluster::group::GetGroup;
 use wire::cluster::upgrade::GetFeatureLevel;

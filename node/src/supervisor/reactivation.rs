@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context, ensure};
-use client::service::call_scm;
 use platform::disk::OpenMode;
 use platform::fs;
+use rpc::service::call_scm;
 use tokio::time::timeout;
 use wire::cluster::node::LivenessInfo;
 use wire::scm::operator::{DatanodeInfo, ListDatanodes};

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client::router::OmRouter;
-use client::service::{CallError, call_om};
 use parking_lot::RwLock;
 use platform::worker::{Progress, Spec, Worker};
+use rpc::router::OmRouter;
+use rpc::service::{CallError, call_om};
 use wire::om::{RootKey, RootKeyIntent, SyncRootKey, UserInfo};
 use wire::status::{Failure, Status};
 

@@ -7,10 +7,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::NodeService;
 use futures_util::TryStreamExt;
 use platform::database::scan::ScanSpeed;
 use platform::disk::{DiskIo, OpenMode};
+use rpc::service::NodeService;
 use serde_bytes::ByteBuf;
 use tokio::time::sleep;
 use wire::cluster::node::ProcessIdentity;

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::call_scm;
 use futures_util::future::BoxFuture;
 use platform::fs;
+use rpc::service::call_scm;
 use tokio::time::{Instant, sleep};
 use wire::scm::operator::{DatanodeChange, ListDatanodes, SetDatanode};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::service::{call_om, call_scm};
 use parking_lot::Mutex;
+use rpc::service::{call_om, call_scm};
 use tokio::time::{Instant, timeout};
 use wire::cluster::group::{MembershipChange, TransferLeadership};
 use wire::ids::OmGroupId;

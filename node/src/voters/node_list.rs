@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::service::{ScmService, call_scm};
+use rpc::service::{ScmService, call_scm};
 use tokio::time::timeout;
 use wire::cluster::group::GroupInfo;
 use wire::cluster::node::{ListNodes, LivenessInfo, NodeInfo, NodeState, Role};

@@ -13,7 +13,7 @@
 //! * `index/`: the database that maps blocks to extents.
 //! * [`format`](mod@format): the bytes and names of the files (docs/formats/container.md).
 //!
-//! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM),
+//! Not here: HTTP (`rpc::http` serves any `DatanodeService`), which blocks should live (OM),
 //! what to copy (SCM).
 
 mod block;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::service::GatewayService;
+use rpc::service::GatewayService;
 use wire::host::HostPort;
 
 /// Makes a client of the gateway at an address.

@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use admin_api::Reason;
-use client::router::{Merge, OmRouter};
-use client::service::{NodeService, ScmService, call_om, call_scm};
 use futures_util::future::join_all;
+use rpc::router::{Merge, OmRouter};
+use rpc::service::{NodeService, ScmService, call_om, call_scm};
 use tokio::time::timeout;
 use wire::cluster::upgrade::ProcessInfo;
 use wire::cluster_key::ClusterKey;

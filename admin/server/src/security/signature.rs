@@ -28,11 +28,11 @@ use std::sync::Arc;
 
 use admin_api::signature::{PURPOSE, SCHEME, signed_parts};
 use auth::{Permissions, Policy, UserIdentity};
-use client::http::{ClientOrigin, Holder, Throttle, UserSlot};
-use client::service::{CallError, OmService, call_om};
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use parking_lot::{Mutex, RwLock};
+use rpc::http::{ClientOrigin, Holder, Throttle, UserSlot};
+use rpc::service::{CallError, OmService, call_om};
 use sha2::{Digest, Sha256};
 use wire::clock::UnixMs;
 use wire::cluster_key::{ClusterKey, SECRET_BYTES, body_digest};

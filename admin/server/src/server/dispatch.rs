@@ -21,10 +21,10 @@ use axum::extract::{RawPathParams, Request, State};
 use axum::response::Response;
 use axum::routing::{any, get, on};
 use bytes::Bytes;
-use client::http::ClientOrigin;
 use http::Method;
 use http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use rpc::http::ClientOrigin;
 use serde_json::Value;
 use wire::clock;
 

@@ -28,10 +28,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use admin_api::{ClusterStatus, Damage, GetStatus, OmGroupStatus, Problem, ProblemCode, Service};
-use client::router::Merge;
-use client::service::call_node;
 use futures_util::future::{join, join_all};
 use futures_util::join;
+use rpc::router::Merge;
+use rpc::service::call_node;
 use tokio::time::timeout;
 use wire::clock::{self, UnixMs};
 use wire::cluster::group::GroupInfo;

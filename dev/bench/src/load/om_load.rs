@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use client::http::{OmStub, Transport};
-use client::service::call_om;
-use client::session::Session;
 use harness::{Cluster, Role, Stopwatch};
 use hdrhistogram::Histogram;
+use rpc::http::{OmStub, Transport};
+use rpc::service::call_om;
+use rpc::session::Session;
 use tokio::task::JoinSet;
 use wire::cluster::group::GetGroup;
 use wire::ids::{BlockId, LocalId};
@@ -181,7 +181,7 @@ impl OmLoad {
         let request = LookupKey { bucket, key, layout_from: None, version: None };
         match call_om(&self.stub(internal)?, request).await {
             Ok(_) => Ok(true),
-            Err(client::service::CallError::Failed(_)) => Ok(false),
+            Err(rpc::service::CallError::Failed(_)) => Ok(false),
             Err(refused) => Err(refused).context("a committed key is gone"),
         }
     }

@@ -14,9 +14,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use admin_api::{DecommissionDatanode, RecommissionDatanode};
-use client::service::call_scm;
 use client::stripe::{Descriptor, Stripe};
 use rand::seq::IndexedRandom;
+use rpc::service::call_scm;
 use wire::ids::{BlockId, ContainerId};
 use wire::scm::ContainerState;
 use wire::scm::operator::{ListDatanodes, OperationalInfo, ReplicaInfo};

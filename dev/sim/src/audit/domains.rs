@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use wire::ids::{BlockId, ContainerId};
 use wire::scm::operator::GetScmOverview;
 use wire::storage::domain::FailureDomain;

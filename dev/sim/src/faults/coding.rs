@@ -8,9 +8,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use client::service::call_scm;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
+use rpc::service::call_scm;
 use wire::storage::erasure::{CodeChoice, ErasureCode, GetCoding, SetCoding};
 
 use super::{close_one, decommission_disk};

@@ -22,10 +22,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use admin_api::{DrainNode, ForgetDatanode, RemoveNode, RevokeJoinTokens, RotateClusterKey};
-use client::service::call_scm;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use rpc::service::call_scm;
 use tokio::time::{Instant, sleep};
 use wire::scm::operator::{ListDatanodes, OperationalInfo};
 

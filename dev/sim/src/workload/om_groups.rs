@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use admin_api::{AddOmGroup, FinalizeUpgrade, MoveOmGroup, SetOmGroupOpen, SetVolumeOmGroup};
 use anyhow::{Context, Result, ensure};
-use client::service::call_om;
 use node::config::Role;
 use rand::Rng;
 use rand::seq::IndexedRandom;
+use rpc::service::call_om;
 use s3_client::Payload;
 use tokio::time::sleep;
 use wire::ids::OmGroupId;

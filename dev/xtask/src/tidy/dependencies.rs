@@ -11,7 +11,7 @@ use xtask::workspace::Workspace;
 use super::Findings;
 
 /// The crates of ours that each one may use. Daemons never use each other: they share `wire` and
-/// talk through `client`.
+/// talk through `rpc`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("crc", &[]),
     ("wire", &["crc"]),
@@ -20,12 +20,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("store", &["crc", "wire", "platform"]),
     ("consensus", &["crc", "wire", "platform", "store"]),
     ("reed-solomon", &[]),
-    ("client", &["wire", "platform", "http-client", "reed-solomon"]),
-    ("peers", &["wire", "platform", "consensus", "client"]),
+    ("rpc", &["wire", "platform", "http-client"]),
+    ("client", &["wire", "platform", "rpc", "reed-solomon"]),
     ("auth", &["wire"]),
-    ("scm", &["wire", "platform", "client", "store", "consensus"]),
-    ("meta", &["wire", "platform", "client", "store", "consensus", "auth"]),
-    ("datanode", &["crc", "wire", "platform", "client", "reed-solomon"]),
+    ("scm", &["wire", "platform", "rpc", "store", "consensus"]),
+    ("meta", &["wire", "platform", "rpc", "store", "consensus", "auth"]),
+    ("datanode", &["crc", "wire", "platform", "rpc", "client", "reed-solomon"]),
     ("md5-lanes", &[]),
     (
         "gateway",
@@ -33,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "crc",
             "wire",
             "platform",
+            "rpc",
             "client",
             "auth",
             "md5-lanes",
@@ -42,12 +43,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("admin-api", &["wire", "http-client"]),
-    ("admin", &["wire", "platform", "client", "auth", "admin-api"]),
+    ("admin", &["wire", "platform", "rpc", "auth", "admin-api"]),
     ("oidc", &["wire", "http-client"]),
-    ("web-console", &["wire", "platform", "client", "oidc"]),
+    ("web-console", &["wire", "platform", "rpc", "oidc"]),
     ("s3-client", &["crc", "wire", "http-client"]),
     ("mirror", &["wire", "s3-client"]),
-    ("delivery", &["wire", "platform", "client", "http-client", "s3-client", "mirror"]),
+    ("delivery", &["wire", "platform", "rpc", "http-client", "s3-client", "mirror"]),
     (
         "node",
         &[
@@ -55,10 +56,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "wire",
             "admin-api",
             "platform",
-            "client",
+            "rpc",
             "store",
             "consensus",
-            "peers",
             "meta",
             "scm",
             "datanode",
@@ -74,7 +74,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "wire",
             "platform",
-            "client",
+            "rpc",
             "meta",
             "gateway",
             "auth",
@@ -93,6 +93,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "checker",
             "platform",
             "consensus",
+            "rpc",
             "client",
             "meta",
             "scm",
@@ -119,14 +120,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "datanode",
             "gateway",
             "node",
-            "client",
+            "rpc",
             "ferrozone",
         ],
     ),
     ("xtask", &[]),
     ("variants", &["wire", "platform", "ferrozone"]),
-    ("harness", &["wire", "client", "http-client", "s3-client"]),
-    ("bench", &["wire", "client", "store", "consensus", "scm", "s3-client", "harness", "xtask"]),
+    ("harness", &["wire", "rpc", "http-client", "s3-client"]),
+    ("bench", &["wire", "rpc", "store", "consensus", "scm", "s3-client", "harness", "xtask"]),
 ];
 
 /// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.

@@ -17,11 +17,8 @@ use super::Findings;
 use super::lexer::code_only;
 use super::sources::{read, rust_files};
 
-/// Crates whose folders still import one another, with the number of modules that take part. A
-/// number may only shrink; a crate that is not listed has no such cycle.
-const KNOWN_FOLDER_CYCLES: &[(&str, usize)] = &[];
 /// The number of files in the largest cycle of the workspace. It may only shrink.
-const LARGEST_CYCLE: usize = 9;
+const LARGEST_CYCLE: usize = 8;
 
 /// A module by its names from the crate's root, which is the empty path.
 type Module = Vec<String>;
@@ -40,7 +37,9 @@ pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
             Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
         let source = manifest.parent().context("a manifest has no directory")?.join("src");
         let imports = imports(&read_modules(&source)?);
-        findings.extend(check_cycle_count(name, &folder_cycles(&imports)));
+        findings.extend(folder_cycles(&imports).iter().map(|cycle| {
+            format!("{name}: these modules form an import cycle: {}", cycle.join(", "))
+        }));
         for cycle in cycles(&imports) {
             if cycle.len() > largest.1.len() {
                 largest = (name.to_owned(), cycle);
@@ -50,7 +49,7 @@ pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
 
     let files: Vec<String> = largest.1.iter().map(|module| module.join("/")).collect();
     let shown = format!(
-        "the largest circle of imports: {} files of {}: {}",
+        "the largest import cycle: {} files of {}: {}",
         files.len(),
         largest.0,
         files.join(", ")
@@ -66,26 +65,6 @@ pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
         _ => {}
     }
     Ok((findings, shown))
-}
-
-/// Compares the cycles of a crate's folders with what is known of it.
-fn check_cycle_count(name: &str, found: &[Vec<String>]) -> Option<String> {
-    let known = KNOWN_FOLDER_CYCLES
-        .iter()
-        .find(|(package, _)| *package == name)
-        .map_or(0, |(_, count)| *count);
-    let count: usize = found.iter().map(Vec::len).sum();
-    let cycles: Vec<String> = found.iter().map(|cycle| cycle.join(", ")).collect();
-    match count {
-        _ if count > known => Some(format!(
-            "{name}: these import one another in a circle, so that none can be read alone: {}",
-            cycles.join("; ")
-        )),
-        _ if count < known => {
-            Some(format!("{name}: lower its number in tidy's KNOWN_FOLDER_CYCLES to {count}"))
-        }
-        _ => None,
-    }
 }
 
 /// The code of each module under `source`, without its tests.
@@ -272,11 +251,6 @@ mod tests {
         let mut wrong = right;
         wrong[4].1 = "use crate::{config, object::get::get_object};";
         assert_eq!(folder_cycles(&crate_of(&wrong)), [["object", "protocol"]]);
-        assert!(
-            check_cycle_count("gateway", &folder_cycles(&crate_of(&wrong)))
-                .unwrap()
-                .contains("object, protocol")
-        );
     }
 
     #[test]

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use auth::ObjectAccessInfo;
-use client::service::CallError;
 use http::HeaderName;
+use rpc::service::CallError;
 use wire::limits::BUCKET_CACHE_TTL;
 use wire::names::BucketName;
 use wire::om::{Authority, BucketInfo, GetBucket, Rejection, account_id};

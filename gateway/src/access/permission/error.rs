@@ -3,7 +3,7 @@
 //! An S3 error no longer shows whether OM rejected a call because of outdated data.
 //! [`AttemptError`] keeps the original error until the loop has decided whether to retry.
 
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::om::Rejection;
 
 use crate::protocol::error::S3Error;

@@ -5,7 +5,7 @@
 //! changed.
 
 use auth::ObjectAccessInfo;
-use client::service::CallError;
+use rpc::service::CallError;
 use wire::message_pack;
 use wire::names::KeyName;
 use wire::om::{GetUpload, LookupKey, ObservedVersion, Rejection, TAKEN_OVER};

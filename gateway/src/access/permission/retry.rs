@@ -14,8 +14,8 @@
 
 use std::marker::PhantomData;
 
-use client::service::CallError;
-use client::session::Session;
+use rpc::service::CallError;
+use rpc::session::Session;
 use tokio::time::Instant;
 use wire::names::BucketName;
 use wire::om::{Authority, Rejection};

@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
+use rpc::service::CallError;
 use wire::names::BucketName;
 use wire::om::{ConfigKind, Rejection};
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use wire::names::KeyName;
 use wire::om::{BucketInfo, ConfigKind, Rejection};
 

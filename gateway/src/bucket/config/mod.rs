@@ -26,9 +26,9 @@ pub(crate) mod website;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::service::CallError;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use wire::names::BucketName;
 use wire::om::{ConfigKind, DeleteBucketConfig, GetBucketConfig, PutBucketConfig, Rejection};

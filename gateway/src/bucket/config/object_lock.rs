@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use wire::om::SetObjectLock;
 
 use crate::access::permission::AuthorizedBucket;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use auth::{Policy, PolicyError, principals};
-use client::service::CallError;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue};
+use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use wire::om::{
     AWS_RULES_HEADER, BucketInfo, PolicyDialect, PolicyDocument, PolicyMeaning, Rejection, UserName,

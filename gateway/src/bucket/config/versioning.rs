@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use wire::object::version_id::VersionIdKey;
 use wire::om::{BUCKET_CREATED_HEADER, REPLICATION, SetBucketVersioning};
 

@@ -3,8 +3,8 @@
 //!
 //! Not here: what the document may hold (`protocol::website`), answering visitors (`website`).
 
-use client::service::CallError;
 use http::StatusCode;
+use rpc::service::CallError;
 use wire::names::BucketName;
 use wire::om::ConfigKind;
 

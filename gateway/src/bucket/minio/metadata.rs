@@ -3,9 +3,9 @@
 //!
 //! Invariant: an entry shows only what its caller could read by a request for that version.
 
-use client::service::CallError;
 use delivery::minio::{encode, user_metadata};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use rpc::service::CallError;
 use wire::names::KeyName;
 use wire::om::{KeyHead, LookupKey, ObjectDetails, Rejection};
 

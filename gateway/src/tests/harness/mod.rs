@@ -5,10 +5,10 @@ pub(crate) mod om;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::Datanodes;
 use hmac::{Hmac, KeyInit, Mac};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
+use rpc::service::Datanodes;
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::service::{CallError, OmService, ScmService, call_om};
-use client::session::Session;
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use platform::simulated::SimulatedDisk;
+use rpc::service::{CallError, OmService, ScmService, call_om};
+use rpc::session::Session;
 use serde_bytes::ByteBuf;
 use wire::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,

@@ -20,10 +20,9 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use wire::clock::steady_ns;
 use wire::cluster::group::{MemberInfo, MemberRole, ProtectionState};
+use wire::cluster::peer::SnapshotStream;
 use wire::cluster::recovery::{BackupStatus, DiskOffer, ShowStamps};
 use wire::status::Failure;
-
-use crate::peer::SnapshotStream;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// A node or a backup is forgotten after it has been silent for this long. That allows a restart.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use platform::task::Spawner;
 use uuid::Uuid;
 use wire::cluster::group::Member;
+use wire::cluster::peer::PeerTransport;
 use wire::cluster::upgrade::FeatureLevel;
 
-use crate::peer::PeerTransport;
 use crate::stamps::KnownStamps;
 
 /// The replica's identity, its transport, and its limits.

@@ -61,6 +61,7 @@ use raft::{RawNode, Ready, StateRole};
 use store::Admission;
 use tokio::sync::mpsc::{Sender, WeakSender};
 use wire::cluster::group::Member;
+use wire::cluster::peer::Lane;
 
 use self::clocks::PeerClocks;
 use self::flow::AppendFlow;
@@ -82,7 +83,6 @@ use crate::leadership::reads::ReadIndexQueue;
 use crate::log::entry_record_size;
 use crate::log::storage::LogStore;
 use crate::members::Membership;
-use crate::peer::Lane;
 use crate::protocol::packet::{Packet, PacketHead, encode};
 use crate::shared::{DriverInput, GroupShared, Priority, Proposal, Reply};
 

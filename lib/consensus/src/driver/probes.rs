@@ -7,9 +7,9 @@
 //! Not here: which process is trusted (see `fencing`).
 
 use wire::cluster::group::Member;
+use wire::cluster::peer::Lane;
 
 use super::Driver;
-use crate::peer::Lane;
 use crate::protocol::fencing::Probe;
 use crate::protocol::packet::encode;
 

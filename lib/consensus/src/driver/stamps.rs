@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{ProgressState, StateRole};
 use serde_bytes::ByteBuf;
+use wire::cluster::peer::Lane;
 use wire::cluster::recovery::{GroupReply, LogCursor, LoggedEntry, Position};
 use wire::cluster::upgrade::FeatureLevel;
 
 use super::Driver;
 use crate::history::{self, Judgement};
 use crate::log::Log;
-use crate::peer::Lane;
 use crate::protocol::fencing::random_id;
 use crate::protocol::packet::{PacketHead, encode};
 

@@ -28,10 +28,10 @@ use store::{
     StateConfig, StateFileError,
 };
 use tokio::time::timeout;
+use wire::cluster::peer::SnapshotStream;
 use wire::status::{Failure, Status};
 
 use crate::members::conf_state_of;
-use crate::peer::SnapshotStream;
 use crate::protocol::packet::{PacketHead, decode_call};
 use crate::shared::GroupShared;
 

@@ -27,6 +27,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
 use wire::cluster::group::{GroupInfo, Member, MemberRole, MembershipChange, RecoveryInfo};
+use wire::cluster::peer::{PeerEndpoint, SnapshotStream};
 use wire::cluster::upgrade::FeatureLevel;
 use wire::status::{Failure, Status};
 
@@ -35,7 +36,6 @@ use crate::config::GroupConfig;
 use crate::error::{ChangeError, OpenError, ProposeError, ReadError};
 use crate::group::incoming::{IncomingConfig, IncomingSnapshot};
 use crate::machine::StateMachine;
-use crate::peer::{PeerEndpoint, SnapshotStream};
 use crate::protocol::fencing::SenderStatus;
 use crate::protocol::packet::{PacketHead, TermCheck, decode};
 use crate::shared::{

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use wire::clock::steady_ns;
 use wire::cluster::group::Member;
+use wire::cluster::peer::{Lane, PeerTransport};
 
-use crate::peer::{Lane, PeerTransport};
 use crate::protocol::packet::{PacketHead, TermCheck, encode};
 
 /// Nanoseconds after which a view is no longer used. Voters whose disks hang look dead to an operator,

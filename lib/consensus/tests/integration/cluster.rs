@@ -1,11 +1,10 @@
 //! Groups of several voters: elections, replication, failover, and what proposers and readers get.
 
 use bytes::Bytes;
-use consensus::{
-    ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError,
-};
+use consensus::{ChangeError, Group, GroupConfig, OpenError, ProposeError, ReadError};
 use store::Rows;
 use wire::cluster::group::{MemberRole, MembershipChange};
+use wire::cluster::peer::PeerEndpoint;
 
 use crate::common::net::{TestCluster, member};
 use crate::common::{REGISTER, Registers, survey};

@@ -5,15 +5,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use consensus::{
-    Group, GroupConfig, GroupStatus, PeerEndpoint, PeerTransport, ProposeError, RestoreError,
-    SnapshotStream,
-};
+use consensus::{Group, GroupConfig, GroupStatus, ProposeError, RestoreError};
 use futures_util::{StreamExt, stream};
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
 use store::{Rows, SnapshotError};
 use wire::cluster::group::{Member, MemberRole, MembershipChange};
+use wire::cluster::peer::{PeerEndpoint, PeerTransport, SnapshotStream};
 use wire::cluster::upgrade::FeatureLevel;
 use wire::status::{Failure, Status};
 
@@ -481,7 +479,7 @@ impl DirectTransport {
 
 #[async_trait::async_trait]
 impl PeerTransport for DirectTransport {
-    fn send(&self, _group: &str, to: &Member, _: consensus::Lane, batch: Bytes) {
+    fn send(&self, _group: &str, to: &Member, _: wire::cluster::peer::Lane, batch: Bytes) {
         if let Some(endpoint) = self.endpoint(to.raft_id) {
             self.runtime.spawn(async move {
                 let _ = endpoint.receive(batch).await;

@@ -4,6 +4,7 @@ pub mod group;
 pub mod join;
 pub mod key_rotation;
 pub mod node;
+pub mod peer;
 pub mod recovery;
 pub mod upgrade;
 pub mod worker;

@@ -1,6 +1,6 @@
 //! Says which OM group answers each call. A new call does not compile until it is listed here.
 //!
-//! Not here: sending it there (`client::router`).
+//! Not here: sending it there (`rpc::router`).
 
 use super::OmRequest;
 use super::bucket::BucketRef;

@@ -5,7 +5,7 @@
 //!
 //! Invariant: health only directs work. No verdict makes a replica invalid.
 //!
-//! Not here: measuring (`datanode::disk::load`, `client::health`), who is blamed for a link (`scm`).
+//! Not here: measuring (`datanode::disk::load`, `rpc::health`), who is blamed for a link (`scm`).
 
 use std::time::Duration;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use client::service::{CallError, OmService, ScmService, call_om};
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
+use rpc::service::{CallError, OmService, ScmService, call_om};
 use tempfile::TempDir;
 use wire::ids::{
     BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use client::http::tls::Tls;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use http_client::CertificatePin;
 use platform::task::AbortOnDropHandle;
+use rpc::http::tls::Tls;
 use tokio::time::{Instant, sleep, timeout};
 use wire::cluster::join::{Fingerprint, JoinToken, TokenClaim};
 use wire::cluster::upgrade::ProgramVersion;
@@ -61,7 +61,7 @@ impl WaitingPort {
         }));
 
         let listener = bind("--advertise", internal_address(config, &address)).await?;
-        let serve = client::http::serve(
+        let serve = rpc::http::serve(
             listener,
             Some(tls.clone()),
             axum::Router::new(),

@@ -16,10 +16,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use client::http::tls::GuestStream;
 use futures_util::FutureExt;
 use http_client::CertificatePin;
 use platform::net::{self, Connection};
+use rpc::http::tls::GuestStream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;

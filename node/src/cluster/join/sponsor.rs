@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use client::failover::ScmClient;
-use client::http::tls::GuestHandler;
-use client::router::OmRouter;
-use client::service::{call_om, call_scm};
 use parking_lot::RwLock;
+use rpc::failover::ScmClient;
+use rpc::http::tls::GuestHandler;
+use rpc::router::OmRouter;
+use rpc::service::{call_om, call_scm};
 use tokio::time::timeout;
 use wire::cluster::group::GetGroup;
 use wire::cluster::join::TokenClaim;

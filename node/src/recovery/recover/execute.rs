@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytesize::ByteSize;
-use client::service::call_node;
 use consensus::{ENTRIES_PER_MS, GroupConfig, RecoveryPlan, Restoration};
 use platform::disk::OpenMode;
 use platform::{fs, task};
+use rpc::service::call_node;
 use tokio::time::sleep;
 use wire::clock;
 use wire::cluster::recovery::{

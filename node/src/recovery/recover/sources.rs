@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
-use client::http::{OmStub, ScmStub, Verifier, node_router, serve};
-use client::service::{NodeService, call_om, call_scm};
 use consensus::{PreservedRow, RecoveryPlanner};
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
 use platform::{fs, task};
+use rpc::http::{OmStub, ScmStub, Verifier, node_router, serve};
+use rpc::service::{NodeService, call_om, call_scm};
 use tokio::time::{sleep, timeout};
 use wire::clock::UnixMs;
 use wire::cluster::group::GroupInfo;

@@ -17,7 +17,7 @@
 
 use std::sync::atomic::Ordering;
 
-use client::service::call_om;
+use rpc::service::call_om;
 use tokio::time::{Instant, timeout};
 use wire::cluster::group::GroupInfo;
 use wire::cluster::node::LivenessInfo;

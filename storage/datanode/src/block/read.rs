@@ -13,10 +13,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::service::ChunkStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use platform::disk::is_process_error;
 use platform::task::JoinHandle;
+use rpc::service::ChunkStream;
 use wire::ids::BlockId;
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::status::{Failure, Status};

@@ -19,10 +19,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::service::ChunkStream;
 use client::stripe::length_of;
 use futures_util::{FutureExt, StreamExt};
 use platform::disk::BlockFile;
+use rpc::service::ChunkStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, CHUNK_RUN_BYTES_MAX};

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::service::{Datanodes, ScmService, call_scm};
 use platform::worker::{Progress, Spec, Worker};
+use rpc::service::{Datanodes, ScmService, call_scm};
 use tokio::sync::{Notify, mpsc};
 use wire::ids::{ContainerId, Generation};
 use wire::scm::{

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use platform::task::spawn_blocking_holding;
+use rpc::service::{ChunkStream, DatanodeService, ReplicaStream};
 use wire::ids::BlockId;
 use wire::status::Failure;
 use wire::storage::block::{BlockOperation, BlockToken, TokenError};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use client::service::{Datanodes, ScmService};
 use platform::task;
+use rpc::service::{Datanodes, ScmService};
 
 use crate::node::Datanode;
 use crate::node::heartbeat::{self, Heartbeats};

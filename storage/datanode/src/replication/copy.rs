@@ -28,7 +28,7 @@
 
 use std::sync::Arc;
 
-use client::service::Datanodes;
+use rpc::service::Datanodes;
 use wire::ids::{ContainerId, Generation};
 use wire::storage::block::DatanodeAddress;
 use wire::storage::datanode::{FetchReplica, FetchScope};

@@ -19,9 +19,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use client::service::ReplicaStream;
 use futures_util::StreamExt;
 use platform::task::{self, JoinHandle};
+use rpc::service::ReplicaStream;
 use tokio::sync::OwnedSemaphorePermit;
 use wire::ids::LocalId;
 use wire::status::Failure;

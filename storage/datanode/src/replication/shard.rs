@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::block_reader::{BlockSources, is_permanent};
-use client::service::Datanodes;
 use client::stripe::descriptor_bytes;
+use rpc::service::Datanodes;
 use wire::ids::LocalId;
 use wire::status::{Failure, Status};
 use wire::storage::block::{ContainerLocation, ReplicaLocation};

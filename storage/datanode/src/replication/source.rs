@@ -3,8 +3,8 @@
 //!
 //! Not here: the sending end (`fetch`).
 
-use client::service::{Datanodes, ReplicaStream};
 use futures_util::StreamExt;
+use rpc::service::{Datanodes, ReplicaStream};
 use wire::status::{Failure, Status};
 use wire::storage::block::{DatanodeAddress, Replication};
 use wire::storage::datanode::{FetchReplica, ReplicaPiece};

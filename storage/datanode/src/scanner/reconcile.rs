@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::{ScmService, call_scm};
 use platform::task;
+use rpc::service::{ScmService, call_scm};
 use wire::ids::{DatanodeId, LocalId};
 use wire::scm::CheckBlocks;
 use wire::status::{Failure, Status};

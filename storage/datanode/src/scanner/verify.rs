@@ -14,8 +14,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use client::service::{ScmService, call_scm};
 use platform::task;
+use rpc::service::{ScmService, call_scm};
 use wire::ids::{Generation, LocalId};
 use wire::scm::{BlocksReadBack, CheckBlocks};
 use wire::storage::chunk::chunk_count;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::service::{ChunkStream, DatanodeService, ReplicaStream};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
+use rpc::service::{ChunkStream, DatanodeService, ReplicaStream};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmRequest};
 use wire::status::{Failure, Status};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::service::{DatanodeService, Datanodes};
 use datanode::{Datanode, DatanodeConfig, OpenError};
 use futures_util::StreamExt;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::{DiskFaults, SimulatedDisk};
+use rpc::service::{DatanodeService, Datanodes};
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
 use wire::scm::{DatanodeAction, ReplicaCondition, ReplicaReport, ScmRequest};
 use wire::status::Status;

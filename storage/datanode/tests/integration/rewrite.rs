@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use client::service::DatanodeService;
 use datanode::format::extent::ContainerHeader;
 use futures_util::StreamExt;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
+use rpc::service::DatanodeService;
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
 use wire::storage::block::BlockEntry;

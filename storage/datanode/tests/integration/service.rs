@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use client::service::DatanodeService;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
+use rpc::service::DatanodeService;
 use wire::ids::{ContainerId, LocalId};
 use wire::scm::{CheckBlocks, DatanodeAction};
 use wire::status::Status;
@@ -400,7 +400,7 @@ async fn closing_seals_durably_and_refuses_writes() {
 }
 
 /// Returns a body and the channel through which the test sends its runs.
-fn slow_body() -> (tokio::sync::mpsc::Sender<Vec<u8>>, client::service::ChunkStream) {
+fn slow_body() -> (tokio::sync::mpsc::Sender<Vec<u8>>, rpc::service::ChunkStream) {
     let (sender, receiver) = tokio::sync::mpsc::channel::<Vec<u8>>(1);
     let runs = futures_util::stream::unfold(receiver, |mut receiver| async move {
         let run = receiver.recv().await?;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::service::DatanodeService;
 use datanode::{Datanode, OpenError};
 use futures_util::future::join_all;
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::{ReadCounts, SimulatedDisk};
+use rpc::service::DatanodeService;
 use wire::ids::LocalId;
 use wire::scm::DatanodeAction;
 use wire::storage::block::BlockEntry;

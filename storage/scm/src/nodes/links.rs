@@ -3,7 +3,7 @@
 //! A node is *blamed* if most of the others cannot reach it. It then counts as silent, although it
 //! may still send heartbeats. Otherwise only the link is at fault, and status names it.
 //!
-//! Not here: probing (`client::health`).
+//! Not here: probing (`rpc::health`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

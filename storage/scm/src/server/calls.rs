@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::service::ScmService;
 use consensus::Priority;
+use rpc::service::ScmService;
 use tokio::time::{Instant, timeout_at};
 use wire::clock::UnixMs;
 use wire::cluster::recovery::OmEra;

@@ -35,15 +35,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::{
-    Group, LeaderTask, Leadership, PeerEndpoint, Priority, ProposeError, ReadError, SnapshotStream,
-};
+use consensus::{Group, LeaderTask, Leadership, Priority, ProposeError, ReadError};
 use parking_lot::RwLock;
 use platform::database::scan::ScanSpeed;
 use platform::watch;
 use store::{ReadView, StoreError};
 use tokio::time::Instant;
 use wire::clock::Clock;
+use wire::cluster::peer::{PeerEndpoint, SnapshotStream};
 use wire::cluster::upgrade::FeatureLevel;
 use wire::host::HostPort;
 use wire::status::{Failure, Status};

@@ -1,6 +1,6 @@
 //! Tests of the balancer, with datanodes that carry out every order at once.
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use wire::ids::{ContainerId, OmGroupId};
 
 use crate::harness::{CLUSTER, TestFleet, WORKER_INTERVAL, registration, valid_on};

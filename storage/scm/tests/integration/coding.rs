@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use tokio::time::timeout;
 use wire::cluster::node::LivenessInfo;
 use wire::ids::LocalId;

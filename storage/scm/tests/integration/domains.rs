@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use uuid::Uuid;
 use wire::ids::{ContainerId, DatanodeId, OmGroupId};
 use wire::scm::operator::{

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use wire::cluster::upgrade::{FeatureLevel, RaiseFeatureLevel};
 use wire::ids::ContainerId;
 use wire::storage::erasure::{CodeChoice, GetCoding, SetCoding};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use scm::{Scm, ScmConfig};
 use uuid::Uuid;
 use wire::clock::Clock;

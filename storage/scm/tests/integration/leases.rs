@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use uuid::Uuid;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::limits::LEASE_IDS;

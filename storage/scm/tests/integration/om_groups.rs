@@ -1,6 +1,6 @@
 //! Several OM groups call one SCM.
 
-use client::service::{ScmService, call_scm};
+use rpc::service::{ScmService, call_scm};
 use tempfile::TempDir;
 use wire::cluster::recovery::OmEra;
 use wire::ids::{BlockId, ContainerId, LocalId, OmGroupId};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use uuid::Uuid;
 use wire::clock::Clock;
 use wire::cluster::group::GetGroup;

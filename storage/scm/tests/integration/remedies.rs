@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use wire::scm::RegisterDatanode;
 use wire::status::{Failure, Status};
 use wire::storage::block::Replication;

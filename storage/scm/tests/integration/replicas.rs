@@ -1,7 +1,7 @@
 //! Tests of replicas: repair, racks, datanodes that leave or are maintained, containers that are
 //! raised or retired.
 
-use client::service::call_scm;
+use rpc::service::call_scm;
 use uuid::Uuid;
 use wire::clock::Clock;
 use wire::cluster::node::LivenessInfo;

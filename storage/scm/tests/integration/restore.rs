@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::sync::Arc;
 
-use client::service::call_scm;
 use consensus::{GroupConfig, Restoration};
 use futures_util::StreamExt;
 use platform::disk::{BlockFile, block_file};
+use rpc::service::call_scm;
 use tempfile::TempDir;
 use uuid::Uuid;
 use wire::cluster::recovery::Era;

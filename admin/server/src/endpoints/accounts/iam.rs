@@ -14,7 +14,7 @@ use admin_api::{
     SetAccount, TakeOverBucket,
 };
 use auth::{Policy, PolicyError, principals};
-use client::service::{CallError, call_om};
+use rpc::service::{CallError, call_om};
 use wire::clock;
 use wire::gateway::{AccessDecision, CheckAccess};
 use wire::names::{BucketName, S3_VOLUME};

@@ -11,9 +11,9 @@ use admin_api::{
     AddOmGroup, GetOmGroups, MoveOmGroup, OmGroupStatus, Reason, Service, SetOmGroupOpen,
     SetVolumeOmGroup, node_of,
 };
-use client::service::call_node;
 use futures_util::future::join_all;
 use futures_util::join;
+use rpc::service::call_node;
 use tokio::time::{Instant, sleep, timeout};
 use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::cluster::node::{ListNodes, Role};

@@ -1,7 +1,7 @@
 //! Routes for reconciliation and for opening and confirming a recovery.
 
 use admin_api::{ConfirmRestore, OpenStore, Reason};
-use client::router::Merge;
+use rpc::router::Merge;
 use wire::ids::OmGroupId;
 use wire::om::OmCall;
 use wire::storage::reconcile::{

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use admin_api::{ClusterLog, GetConfiguration, GetLog, NodeLogEntry, Reason};
-use client::service::call_node;
 use futures_util::future::join_all;
+use rpc::service::call_node;
 use wire::cluster::node::{ListNodes, NodeState};
 use wire::cluster::recovery::NodeCall;
 use wire::host::HostPort;

@@ -13,8 +13,8 @@ mod nodes;
 use std::time::Duration;
 
 use admin_api::{RotateClusterKey, RotatedClusterKey};
-use client::service::call_node;
 use futures_util::future::join_all;
+use rpc::service::call_node;
 use tokio::time::{sleep, timeout};
 use wire::cluster::key_rotation::{AdvanceKey, GetKeyState, KeyId, KeyPhase, KeyState};
 use wire::cluster::recovery::NodeCall;

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin_api::Reason;
-use client::service::{CallError, GatewayService, call_gateway};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use rpc::service::{CallError, GatewayService, call_gateway};
 use tokio::time::timeout;
 use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, GatewayCall, RefusedRequest};
 use wire::ids::OmGroupId;

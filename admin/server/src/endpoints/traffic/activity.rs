@@ -11,8 +11,8 @@ use admin_api::{
     Activity, ActivityPeriod, GatewayRequest, GatewaySince, GetActivity, GetTopCallers, Latency,
     ListRequests, Reason, Requests, TopCallers,
 };
-use client::service::CallError;
 use futures_util::StreamExt;
+use rpc::service::CallError;
 use wire::clock::{self, UnixMs};
 use wire::gateway::{self, GatewayCall, Period, Span};
 use wire::monitoring::latency::Latencies;

@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 
 use admin_api::{Bottleneck, BottleneckKind, Bottlenecks, GetBottlenecks, GetTopCallers};
-use client::service::call_node;
 use futures_util::future::{join, join_all};
 use futures_util::try_join;
+use rpc::service::call_node;
 use tokio::time::timeout;
 use wire::cluster::node::LivenessInfo;
 use wire::cluster::upgrade::{ListProcesses, ProcessInfo};

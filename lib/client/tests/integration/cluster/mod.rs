@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::http::{DatanodeStub, Transport, Verifier, datanode_router, serve};
 use client::key_reader::KeyReader;
 use client::key_writer::{Block, BodyTarget, KeySink, KeyWriter, WriterConfig, WrittenBlocks};
-use client::service::{CallError, ChunkStream, DatanodeService, Datanodes, OmService};
-use client::session::Session;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use rpc::http::{DatanodeStub, Transport, Verifier, datanode_router, serve};
+use rpc::service::{CallError, ChunkStream, DatanodeService, Datanodes, OmService};
+use rpc::session::Session;
 use tokio::time::{Instant, sleep};
 use wire::cluster_key::ClusterKey;
 use wire::host::HostPort;

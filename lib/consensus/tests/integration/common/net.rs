@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use consensus::{Group, GroupConfig, PeerEndpoint, PeerTransport, SnapshotStream};
+use consensus::{Group, GroupConfig};
 use futures_util::{StreamExt, stream};
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
 use platform::watch;
 use uuid::Uuid;
 use wire::cluster::group::Member;
+use wire::cluster::peer::{PeerEndpoint, PeerTransport, SnapshotStream};
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
 
@@ -77,7 +78,7 @@ struct MemoryTransport {
 
 #[async_trait]
 impl PeerTransport for MemoryTransport {
-    fn send(&self, _group: &str, to: &Member, _: consensus::Lane, batch: Bytes) {
+    fn send(&self, _group: &str, to: &Member, _: wire::cluster::peer::Lane, batch: Bytes) {
         let mut network = self.network.lock().unwrap();
         let to = network.elsewhere.get(&to.address).copied().unwrap_or(to.raft_id);
         network.queue.push((self.from, to, batch.clone()));

@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::block_reader::is_permanent;
-use client::service::Datanodes;
 use platform::task;
+use rpc::service::Datanodes;
 use wire::ids::LocalId;
 use wire::scm::RepairOrder;
 use wire::status::Failure;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::block_reader::BlockSources;
-use client::service::{Datanodes, ReplicaStream};
+use rpc::service::{Datanodes, ReplicaStream};
 use wire::ids::{BlockId, ContainerId, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 use wire::scm::RepairOrder;

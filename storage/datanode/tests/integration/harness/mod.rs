@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::service::{DatanodeService, Datanodes, ScmService};
 use datanode::{Datanode, DatanodeConfig};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
+use rpc::service::{DatanodeService, Datanodes, ScmService};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
 use wire::scm::{
     DatanodeAction, DatanodeCommand, HeartbeatReply, RegistrationReply, ReplicaReport, ScmReply,

@@ -14,28 +14,29 @@ use parking_lot::Mutex;
 use wire::ids::DatanodeId;
 
 /// An amount of work that is under way.
-pub(crate) type LoadCounter = Arc<AtomicU64>;
+pub type LoadCounter = Arc<AtomicU64>;
 
 /// One counter for each datanode.
 #[derive(Debug, Default)]
-pub(crate) struct DatanodeLoads(Mutex<BTreeMap<DatanodeId, LoadCounter>>);
+pub struct DatanodeLoads(Mutex<BTreeMap<DatanodeId, LoadCounter>>);
 
 impl DatanodeLoads {
     /// Returns the counter of a datanode.
-    pub(crate) fn of(&self, datanode: DatanodeId) -> LoadCounter {
+    pub fn of(&self, datanode: DatanodeId) -> LoadCounter {
         self.0.lock().entry(datanode).or_default().clone()
     }
 }
 
 /// Adds an amount to some counters while it lives.
 #[derive(Debug)]
-pub(crate) struct LoadGuard {
+pub struct LoadGuard {
     counters: Arc<[LoadCounter]>,
     amount: u64,
 }
 
 impl LoadGuard {
-    pub(crate) fn new(counters: Arc<[LoadCounter]>, amount: u64) -> Self {
+    /// Adds `amount` to each counter until the guard is dropped.
+    pub fn new(counters: Arc<[LoadCounter]>, amount: u64) -> Self {
         for counter in counters.iter() {
             counter.fetch_add(amount, Ordering::Relaxed);
         }

@@ -160,7 +160,7 @@ impl HealthMonitor {
     }
 
     /// Records that a datanode has completed a write, so that its earlier failures count no more.
-    pub(crate) fn note_success(&self, datanode: DatanodeId) {
+    pub fn note_success(&self, datanode: DatanodeId) {
         if !self.has_failures.load(Ordering::Relaxed) {
             return;
         }
@@ -174,12 +174,12 @@ impl HealthMonitor {
 
     /// Makes a datanode known, so that [`Self::suspects`] names it if its node falls silent. A
     /// suspect is not forgotten for another while.
-    pub(crate) fn introduce(self: &Arc<Self>, datanode: &DatanodeAddress) {
+    pub fn introduce(self: &Arc<Self>, datanode: &DatanodeAddress) {
         self.update(datanode, |_| {});
     }
 
     /// Returns the datanodes that are not healthy, and for each whether that has lasted.
-    pub(crate) fn suspects(&self) -> BTreeMap<DatanodeId, bool> {
+    pub fn suspects(&self) -> BTreeMap<DatanodeId, bool> {
         if self.suspects.load(Ordering::Relaxed) == 0 {
             return BTreeMap::new();
         }

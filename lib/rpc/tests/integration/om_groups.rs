@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use client::batch::CallBatcher;
-use client::failover::OmClient;
-use client::router::OmRouter;
-use client::service::{CallError, OmService};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use rpc::batch::CallBatcher;
+use rpc::failover::OmClient;
+use rpc::router::OmRouter;
+use rpc::service::{CallError, OmService};
 use tokio::time::{Instant, sleep, timeout};
 use wire::ids::{BucketId, OmGroupId, SessionId};
 use wire::names::KeyName;

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::failover::OmClient;
-use client::http::{
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use rpc::failover::OmClient;
+use rpc::http::{
     DatanodeStub, OmStub, ScmStub, Transport, TransportConfig, Verifier, datanode_router,
     om_router, scm_router, serve,
 };
-use client::service::{
+use rpc::service::{
     CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService, call_om,
     call_scm,
 };
-use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;

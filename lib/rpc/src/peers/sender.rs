@@ -10,9 +10,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::Bytes;
-use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Transport, UploadTarget};
-use client::service::ChunkStream;
-use consensus::{Lane, PeerTransport, SnapshotStream};
 use futures_util::{StreamExt, stream};
 use http::Method;
 use parking_lot::Mutex;
@@ -21,12 +18,15 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use wire::cluster::group::Member;
+use wire::cluster::peer::{Lane, PeerTransport, SnapshotStream};
 use wire::host::HostPort;
 use wire::limits::CHUNK_RUN_BYTES_MAX;
 use wire::status::Failure;
 use wire::storage::chunk::ChunkRun;
 
-use crate::{BATCH_BYTES_MAX, metrics};
+use crate::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, Transport, UploadTarget};
+use crate::peers::{BATCH_BYTES_MAX, metrics};
+use crate::service::ChunkStream;
 
 /// The maximum number of batches in a queue: a hundred seconds of heartbeats.
 const QUEUE_BATCHES_MAX: usize = 1024;

@@ -49,8 +49,8 @@ use super::frame::{
     encode_run_head,
 };
 use super::replica_stream::{pieces_of, replica_of};
-use super::rpc::{decode_outcome, encode_outcome, only_failure};
 use super::transport::{Traffic, Transport, VerifiedResponse, in_parts};
+use super::unary::{decode_outcome, encode_outcome, only_failure};
 use super::upload::{UploadTarget, next_run};
 use super::{
     BODY_IDLE_DEADLINE, DRAIN_DEADLINE, PROBE_PATH, READ_IDLE_DEADLINE, READ_PATH, REPLICA_PATH,

@@ -32,15 +32,15 @@ mod auth;
 mod block_stream;
 mod exchange;
 mod frame;
-mod holder;
 mod packet_stream;
 mod pending;
+mod principal;
 mod replica_stream;
-mod rpc;
 mod serve;
 mod throttle;
 pub mod tls;
 mod transport;
+mod unary;
 mod upload;
 mod user_slots;
 
@@ -49,16 +49,16 @@ use std::time::Duration;
 pub use auth::Verifier;
 pub use block_stream::{DatanodeLookup, DatanodeStub, datanode_router, datanodes_router};
 pub use exchange::RpcExchange;
-pub use holder::{Holder, SignerName};
 pub use packet_stream::read_packets;
 pub use pending::{PendingConnections, PendingSlot, network_of};
-pub use rpc::{
-    GatewayStub, NodeStub, OmStub, ScmStub, gateway_router, node_router, om_group_router,
-    om_router, scm_relay_router, scm_router,
-};
+pub use principal::{Holder, SignerName};
 pub use serve::{serve, serve_operators};
 pub use throttle::{AuthAttempt, ClientOrigin, Throttle, Throttled};
 pub use transport::{Transport, TransportConfig};
+pub use unary::{
+    GatewayStub, NodeStub, OmStub, ScmStub, gateway_router, node_router, om_group_router,
+    om_router, scm_relay_router, scm_router,
+};
 pub use upload::{IncomingUpload, UploadTarget};
 pub use user_slots::UserSlot;
 

@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::holder::Holder;
 use super::pending::PendingSlot;
+use super::principal::Holder;
 
 /// The authenticated connections of a port.
 #[derive(Debug)]

@@ -44,8 +44,8 @@ use super::exchange::RpcExchange;
 use super::frame::{
     Frame, FrameReader, MESSAGE_BYTES_MAX, encode_end, encode_head, encode_receipt, encode_run_head,
 };
-use super::rpc::{decode_outcome, encode_outcome, only_failure};
 use super::transport::{Traffic, Transport};
+use super::unary::{decode_outcome, encode_outcome, only_failure};
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE, WRITE_DEADLINE};
 use crate::service::{CallError, ChunkStream};
 

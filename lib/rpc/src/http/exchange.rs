@@ -26,7 +26,7 @@ use wire::status::{Failure, Status};
 use super::auth::{Nonce, RpcAuthError, Verifier};
 use super::frame::{Frame, FrameReader};
 use super::pending::PendingSlot;
-use super::rpc::encode_outcome;
+use super::unary::encode_outcome;
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE};
 use crate::service::CallError;
 

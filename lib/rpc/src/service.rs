@@ -175,7 +175,7 @@ pub struct Datanodes {
     directory: Arc<DatanodeDirectory>,
     health: Arc<HealthMonitor>,
     /// The number of reads that are under way.
-    pub(crate) read_loads: DatanodeLoads,
+    pub read_loads: DatanodeLoads,
 }
 
 /// Finds the service of a datanode.

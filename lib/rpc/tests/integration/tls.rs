@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
-use client::http::tls::{ClusterCertificates, Tls, TlsFiles};
-use client::http::{OmStub, Transport, TransportConfig, Verifier, om_router, serve};
-use client::service::{CallError, OmService, call_om};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
 };
+use rpc::http::tls::{ClusterCertificates, Tls, TlsFiles};
+use rpc::http::{OmStub, Transport, TransportConfig, Verifier, om_router, serve};
+use rpc::service::{CallError, OmService, call_om};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

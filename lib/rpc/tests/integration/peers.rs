@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{FakeGroup, key, listen, member, serve_group};
 use bytes::Bytes;
-use client::http::{Transport, Verifier, serve};
-use consensus::{Lane, PeerTransport};
 use futures_util::stream;
-use peers::{HttpPeers, peer_router};
+use rpc::http::{Transport, Verifier, serve};
+use rpc::peers::{HttpPeers, peer_router};
 use tokio::net::{TcpListener, TcpStream};
+use wire::cluster::peer::{Lane, PeerTransport};
 use wire::host::HostPort;
 use wire::status::{Failure, Status};
+
+use crate::support::{FakeGroup, key, listen, member, serve_group};
 
 fn peers() -> Arc<HttpPeers> {
     HttpPeers::new(Transport::new(key()))

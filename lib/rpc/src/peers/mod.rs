@@ -18,7 +18,7 @@
 //! * A snapshot is never held in memory as a whole.
 //!
 //! Not here: what messages say (see `consensus`), how a connection is authenticated (see
-//! `client::http`).
+//! `crate::http`).
 
 mod metrics;
 mod router;

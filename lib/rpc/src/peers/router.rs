@@ -10,14 +10,14 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::post;
-use client::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, RpcExchange, Verifier};
-use consensus::{PeerEndpoint, SnapshotStream};
 use futures_util::StreamExt;
 use http::Request;
 use tokio::sync::Semaphore;
+use wire::cluster::peer::{PeerEndpoint, SnapshotStream};
 use wire::status::{Failure, Status};
 
-use crate::BATCH_BYTES_MAX;
+use crate::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, RpcExchange, Verifier};
+use crate::peers::BATCH_BYTES_MAX;
 
 /// The maximum number of snapshots that are received at once, over all groups. Each fills a disk.
 const SNAPSHOTS_MAX: usize = 2;

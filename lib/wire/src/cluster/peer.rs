@@ -16,10 +16,11 @@ use std::pin::Pin;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::Stream;
-use wire::cluster::group::Member;
-use wire::cluster::upgrade::FeatureLevel;
-use wire::host::HostPort;
-use wire::status::Failure;
+
+use crate::cluster::group::Member;
+use crate::cluster::upgrade::FeatureLevel;
+use crate::host::HostPort;
+use crate::status::Failure;
 
 /// Pieces of a snapshot, in order. A stream that breaks off ends with an error, or lacks its last
 /// piece.

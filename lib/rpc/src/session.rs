@@ -198,7 +198,7 @@ impl Session {
     ///
     /// It tries for as long as the session lasts. Ids that stayed on loan would keep their blocks'
     /// space for days, and their container from being converted or retired.
-    pub(crate) async fn release(self: Arc<Self>, ids: Vec<BlockId>, staged: Option<WriteId>) {
+    pub async fn release(self: Arc<Self>, ids: Vec<BlockId>, staged: Option<WriteId>) {
         let owner = self.id();
 
         // The ids go first, so that a late call can no longer stage them.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::session::Session;
 use proptest::prelude::*;
 use wire::ids::SessionId;
 use wire::names::BucketName;
@@ -11,7 +12,6 @@ use wire::om::{CreateVolume, ReleaseBlocks, UserId, WriteContext};
 use super::*;
 use crate::relay::Relay;
 use crate::service::call_om;
-use crate::session::Session;
 
 /// What a peer does with one call.
 #[derive(Debug, Clone)]

@@ -6,24 +6,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::failover::Routing;
-use client::http::{
+use futures_util::stream;
+use rpc::failover::Routing;
+use rpc::http::{
     DatanodeStub, GATEWAY_PATH, GatewayStub, NODE_PATH, NodeStub, OM_PATH, OM_RELAY_PATH, OmStub,
     PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, PROBE_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH,
     SCM_RELAY_PATH, ScmStub, Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router,
     gateway_router, node_router, om_group_router, scm_relay_router, scm_router,
 };
-use client::service::{
+use rpc::peers::{HttpPeers, peer_router};
+use rpc::service::{
     CallError, ChunkStream, DatanodeService, GatewayService, NodeService, OmService, ReplicaStream,
     ScmService, call_gateway, call_node, call_om, call_scm,
 };
-use consensus::{Lane, PeerEndpoint, PeerTransport, SnapshotStream};
-use futures_util::stream;
-use peers::{HttpPeers, peer_router};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
 use wire::clock::{Clock, SystemClock, UnixMs};
+use wire::cluster::peer::{Lane, PeerEndpoint, PeerTransport, SnapshotStream};
 use wire::cluster::recovery::{NodeReply, NodeRequest, SurveyNode};
 use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster_key::ClusterKey;

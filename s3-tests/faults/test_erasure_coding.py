@@ -250,7 +250,7 @@ def test_lost_disks_are_rebuilt_and_fail_no_upload(make_disk_server):
         lose(server, server.disks[5:])
         writers.wait_for_more(3)
     assert writers.errors == []
-    assert "1 more disk" in ask(server, "coding", "status")["hold"]
+    assert "needs 6 disks, but only 5" in ask(server, "coding", "status")["hold"]
     assert ferrozone("disk", "replace", server.disks[5]).returncode == 0
     server.wait_for_redundancy(server.disks, active=5)
     code_all(server)
@@ -332,7 +332,7 @@ def test_a_code_is_refused_if_the_disks_cannot_hold_it(make_disk_server):
     server = make_disk_server(4).start()
     assert "rs-2-2 (auto)" in admin(server, "coding", "status")
     refused = run(server, "coding", "set", "rs-6-3")
-    assert refused.returncode != 0 and "needs 9 disks, which is 5 more disks" in refused.stderr
+    assert refused.returncode != 0 and "needs 9 disks, but only 4" in refused.stderr
     assert "like rs-4-2" in run(server, "coding", "set", "rs-1-1").stderr
 
     admin(server, "coding", "set", "off")

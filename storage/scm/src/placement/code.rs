@@ -55,12 +55,15 @@ pub(crate) fn missing_disks(
     datanodes: impl Iterator<Item = DatanodeId> + Clone,
 ) -> Option<String> {
     let slots = cluster.topology().slots(datanodes.clone(), Replication::Coded(code));
-    let missing = usize::from(code.shards()).checked_sub(slots).filter(|missing| *missing > 0)?;
-    let noun = if missing == 1 { "disk" } else { "disks" };
-    let lacks = format!("{code} needs {} disks, which is {missing} more {noun}", code.shards());
+    if slots >= usize::from(code.shards()) {
+        return None;
+    }
+
+    let verb = if slots == 1 { "is" } else { "are" };
+    let lacks = format!("{code} needs {} disks, but only {slots} {verb} available", code.shards());
     Some(match slots == datanodes.count() {
         true => lacks,
-        false => format!("{lacks}: only {} in each {} count", code.parity(), cluster.domain),
+        false => format!("{lacks} (it uses at most {} per {})", code.parity(), cluster.domain),
     })
 }
 

@@ -82,9 +82,7 @@ impl Scm {
             let writable = cluster.candidates().into_iter().map(|candidate| candidate.id);
             let hold = goal.and_then(|goal| match is_restored {
                 true => Some("the restore is not confirmed".to_owned()),
-                false => {
-                    missing_disks(cluster, goal.code, writable).map(|it| it + " than take writes")
-                }
+                false => missing_disks(cluster, goal.code, writable),
             });
 
             let code = goal.map(|goal| goal.code);

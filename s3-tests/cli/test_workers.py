@@ -86,7 +86,7 @@ def test_essential_and_unknown_workers_are_refused(server):
     wait_for(server, "heartbeat", "idle", "busy")
     essential = run(server, "workers", "pause", "heartbeat")
     assert essential.returncode == REFUSED
-    assert "cannot be paused, because SCM takes" in essential.stderr
+    assert "cannot be paused, because SCM would declare" in essential.stderr
 
     for verb in ("pause", "resume"):
         unknown = run(server, "workers", verb, "hartbeat")

@@ -1,6 +1,7 @@
 """Accidents that years bring. The store heals, or it stops and `ferrozone recover` brings it back.
 
-The simulator tries all subsets of the disks, and a crash at each write (dev/sim/src/scenarios/accidents.rs).
+The simulator tries all subsets of the disks, and a crash at each write
+(dev/sim/src/scenarios/accidents.rs).
 """
 
 import contextlib

@@ -161,7 +161,8 @@ def test_sighup_reloads_the_certificates_of_all_ports(authorities, tmp_path, mak
     install(one.certificate, other.key)
     server.process.send_signal(signal.SIGHUP)
     wait_until(
-        "a complaint for each port", lambda: server.log().count("cannot be used; keep") >= len(ports)
+        "a complaint for each port",
+        lambda: server.log().count("cannot be used; keep") >= len(ports),
     )
     assert all(is_trusted(port, other.ca) for port in ports)
     server.stop()

@@ -1,5 +1,8 @@
-//! Lets each account do one costly thing at a time, so that the next account never waits behind
-//! many of them.
+//! Per-account locks that serialize expensive operations.
+//!
+//! If one account could queue many expensive calls for a shared thread or lock, all other accounts
+//! would wait behind them. So each account first takes its own lock, and has at most one such call
+//! in progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,19 +11,19 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use wire::status::{Failure, Status};
 
-/// Maximum length of a queue. A gateway has 512 calls open to the leader at most, and one account's
-/// reads and changes must leave half of them to others.
+/// Maximum number of calls queued for one account. A gateway has at most 512 calls in flight to the
+/// leader, and one account's reads and changes must leave half of them to other accounts.
 const WAITING_MAX: usize = 128;
 
-/// A queue for each account that has a turn or waits for one.
+/// One lock for each account that has a call running or waiting.
 #[derive(Default)]
 pub(crate) struct AccountLocks(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>);
 
-/// An account's turn. It ends when this is dropped.
+/// Releases the account's lock when dropped.
 pub(crate) type AccountGuard = OwnedMutexGuard<()>;
 
 impl AccountLocks {
-    /// Waits for the turn of the account with this twelve-digit id. Fails if too many wait.
+    /// Takes the lock of the account with this twelve-digit id. Fails if its queue is full.
     pub(crate) async fn wait(&self, account: &str) -> Result<AccountGuard, Failure> {
         let queue = self.queue(account);
         if Arc::strong_count(&queue) > WAITING_MAX {

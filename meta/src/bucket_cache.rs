@@ -1,9 +1,9 @@
-//! The buckets that lookups have decoded from the current state.
+//! A cache of decoded bucket rows for object lookups.
 //!
-//! Each lookup of an object must check that the gateway authorized it with the bucket's current
+//! Each lookup of an object must check that the gateway authorized it against the bucket's current
 //! configuration. That means reading and decoding three rows, which costs nearly as much as the
-//! lookup itself. A Raft index identifies a state, so the result holds for all lookups at the same
-//! index. The next applied entry empties the cache, and nothing else needs to invalidate it.
+//! lookup itself. A Raft index identifies a state, so the result is valid for all lookups at the
+//! same index. The cache holds the results for one index only, so it needs no other invalidation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,6 @@ use crate::state::{Bucket, ClusterSettings, RowsExt, StateError};
 /// Maximum number of cached buckets. It matters only while no entry is applied for a long time.
 const BUCKETS_MAX: usize = 1024;
 
-/// See the module's documentation.
 #[derive(Default)]
 pub(crate) struct BucketCache(Mutex<CachedState>);
 

@@ -20,72 +20,76 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 pub struct OmConfig {
     /// Where the log and the state are: a directory of the operating system, or a simulated disk.
     pub disk: Arc<dyn DiskIo>,
-    /// This replica's identity and peers in OM's Raft group.
+    /// This replica's identity and its peers in the Raft group.
     pub replica: consensus::ReplicaConfig,
-    /// The OM group that it is a replica of.
+    /// The OM group to which this replica belongs.
     pub group: OmGroupId,
-    /// The client of group 0, which every other group needs.
+    /// A client for OM group 0. Required in every other group.
     pub first_group: Option<Arc<dyn OmService>>,
-    /// Set if all replicas run in this process. They then cannot check one another's clock.
+    /// Shared by the replicas in this process. They read the same system clock, so they cannot
+    /// check each other's time.
     pub shared_clock: Option<crate::SharedClock>,
-    /// The cluster. A directory that belongs to another cluster is refused.
+    /// Opening fails if the directory belongs to a cluster with another id.
     pub cluster_id: ClusterId,
     /// The cluster's key. It encrypts the stored secrets of access keys.
     pub cluster_key: ClusterKey,
-    /// Size of the state's cache in memory.
+    /// Size of the in-memory cache of the state file, in bytes.
     pub cache_bytes: usize,
-    /// Size of a log segment. There are at least two segments.
+    /// Size of a Raft log segment in bytes. There are at least two segments.
     pub log_segment_bytes: u64,
-    /// How long freed blocks stay readable, for readers that still hold their list. It should be
-    /// more than the life of a token (30 min) plus clock skew. While space is short, the default is
-    /// shortened to that time. Any other value is kept, because somebody may rely on it to restore
-    /// a backup.
+    /// How long freed blocks stay readable, so that downloads in progress can finish. It should
+    /// exceed the lifetime of a block token (30 min) plus clock skew. While a datanode is short of
+    /// space, the default value is reduced to that minimum. Any other value is never reduced,
+    /// because the operator may rely on it to restore a backup.
     pub delete_grace_ms: u64,
-    /// The age at which a loan ends. The default of 7 days is Ozone's for open keys.
+    /// The age at which a loan of block ids expires. The default of 7 days is Ozone's for open
+    /// keys.
     pub open_key_expire_after_ms: u64,
-    /// How often OM looks for old loans and old completed uploads. The default of 300 s is Ozone's.
+    /// How often OM checks for expired loans and completed uploads. The default of 300 s is
+    /// Ozone's.
     pub open_key_scan_interval_ms: u64,
     /// A session ends if its gateway is silent for this long.
     pub session_silence_ms: u64,
-    /// How long OM answers repeated calls that complete an upload.
+    /// How long OM remembers a completed multipart upload, so that it can answer retries.
     pub completed_upload_keep_ms: u64,
-    /// How often OM looks for freed blocks to hand over to SCM.
+    /// How often OM checks for freed blocks to pass to SCM for deletion.
     pub deletion_interval_ms: u64,
-    /// How often OM looks for queued work.
+    /// How often OM checks its work queue.
     pub work_interval_ms: u64,
     /// How often OM compares its leases with SCM.
     pub lease_interval_ms: u64,
-    /// How often OM looks for empty containers.
+    /// How often OM checks for empty containers.
     pub retire_interval_ms: u64,
     /// The pause between two passes of reconciliation.
     pub reconciliation_interval_ms: u64,
-    /// Maximum number of changes in the journal of a bucket. A journal gets it when its rules are
-    /// set or its watch is renewed.
+    /// Maximum number of changes in a bucket's journal. An existing journal picks up a new value
+    /// when its rules are set or its watch is renewed.
     pub journal_changes_max: u64,
     /// The length of a day in lifecycle rules and watches. Only tests shorten it.
     pub lifecycle_day: Day,
     /// The schedule of snapshots that every new bucket gets.
     pub new_bucket_snapshots: Option<SnapshotSchedule>,
-    /// The storage classes whose objects have one replica, as gateways know them. Lifecycle rules
-    /// move objects from one of them only to another, because nothing would make the replicas that
-    /// other classes promise.
+    /// The storage classes whose objects have one replica. Must match the gateways' setting.
+    /// Lifecycle rules move objects from such a class only to another one in this list, because a
+    /// transition does not create the additional replicas that other classes promise.
     pub single_replica_classes: Vec<StorageClass>,
-    /// Replication of new keys in a new store. If it is three, it also replaces an initial default
-    /// of one. Operators change the default with `SetDefaultReplication`.
+    /// The default replication of a new cluster. If it is three, it also replaces a default of one
+    /// that no operator has chosen. Operators change the default with `SetDefaultReplication`.
     pub default_replication: Replication,
     /// Whether an initial default of one replica becomes three once the store has two datanodes.
     pub grows_to_three_replicas: bool,
-    /// Maximum size of a block, which write tokens state. Several blocks must fit into a container.
+    /// Maximum size of a block in bytes, as stated in write tokens. Several blocks must fit into a
+    /// container.
     pub block_bytes_max: u64,
     /// Replication types for which OM always holds leases, besides the default one.
     pub replications: Vec<Replication>,
-    /// The registry of the node, in which the workers run.
+    /// The node's registry of background workers.
     pub workers: Arc<Workers>,
 }
 
 impl OmConfig {
-    /// The default of `cache_bytes`. Memory is taken only as it is used, and the kernel's page cache
-    /// holds the rest.
+    /// The default of `cache_bytes`. Memory is taken only as it is used, and the kernel's page
+    /// cache holds the rest.
     pub const CACHE_BYTES: usize = 64 << 20;
     /// The default of `delete_grace_ms`.
     pub const DELETE_GRACE_MS: u64 = wire::limits::DELETE_GRACE_DEFAULT_MS;
@@ -98,7 +102,7 @@ impl OmConfig {
     /// The default of `journal_changes_max`.
     pub const JOURNAL_CHANGES_MAX: u64 = 1_000_000;
 
-    /// The defaults.
+    /// Returns the default settings for a replica of OM group 0.
     pub fn new(disk: Arc<dyn DiskIo>, cluster_key: ClusterKey) -> Self {
         Self {
             disk,

@@ -1,14 +1,56 @@
-//! Creates and deletes buckets so that the directory of group 0 agrees with the other groups.
+//! Keeps bucket names unique across several OM groups.
+//!
+//! A large cluster partitions its buckets among OM groups, each a separate Raft group. S3 has a
+//! single namespace of buckets, so group 0 keeps a *directory*: one entry for each bucket of a
+//! secondary group (any group but 0), with its name, id and owner. The id encodes the group.
+//!
+//! Creating or deleting such a bucket changes two Raft groups, and no transaction spans them. A
+//! crash between the two commits could leave a name taken by a bucket that does not exist, or, in
+//! the other order, a bucket whose name can be given out again. Restoring one group from a backup
+//! causes the same inconsistencies.
+//!
+//! # Protocol
+//!
+//! The steps are ordered so that a crash can only leave a stale entry, never a bucket without one:
 //!
 //! ```text
-//!   create: group 0 names a group --> that group reserves the name --> it creates the bucket
-//!   delete: the bucket's group deletes it --> it gives the name back
+//!   create   1. group 0 picks group G and redirects the caller (`InGroup`)
+//!            2. G asks group 0 to add the entry, which assigns the bucket id (`ReserveName`)
+//!            3. G creates the bucket with that id (`CreateReserved`)
+//!
+//!   delete   1. G deletes the bucket
+//!            2. G asks group 0 to remove the entry (`CorrectDirectory`)
 //! ```
 //!
-//! Nothing records which step was taken. Each report compares two hashes, and if they differ, the
-//! further group compares all its buckets with the directory. That mends a crash and a recovery alike.
+//! Nothing records how far an operation got. Instead, both sides keep a hash of G's entries, and G
+//! compares the hashes in its report to group 0 every second. If they differ, G compares all its
+//! buckets with the directory and corrects the entries (`mend_directory`). This one mechanism
+//! repairs the effects of both crashes and restores.
 //!
-//! Not here: the commands (see `state::directory`).
+//! # Example
+//!
+//! Group 1 reserves `photos` and gets id 70, but its leader fails before step 3. The next leader
+//! finds that the hashes differ, and that the directory has an entry for a bucket that group 1
+//! lacks. It first logs that its group will never create a bucket with an id up to 70
+//! (`EndReservations`), then checks again that the bucket is absent, and only then has the entry
+//! removed. Without that log entry, a delayed `CreateReserved` could create `photos` after the name
+//! was given to another account. A single high-water mark is enough, because ids increase and a
+//! group creates one bucket at a time.
+//!
+//! # Invariants
+//!
+//! * A secondary group serializes creations, deletions and corrections with
+//!   `LeaderMemory::directory`, so a correction never mistakes a creation in progress for a stale
+//!   entry.
+//! * A correction never deletes a bucket. If restores leave two buckets with one name, the older
+//!   one is renamed to `recovered-*` and blocked.
+//! * A secondary group that is closed to clients after a restore releases no stale names, because a
+//!   second restore from a better backup may bring their buckets back.
+//! * After a restore of group 0, the directory may be incomplete. Until all groups have listed
+//!   their buckets again, new names cannot be taken, and a lookup of an unknown name fails with an
+//!   error other than `NoSuchBucket`.
+//!
+//! The commands are in `state::groups::directory`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -43,9 +85,9 @@ use crate::state::groups::membership;
 
 /// A group that has not reported for this long gets no new buckets, if another one can have them.
 const REPORT_TTL: Duration = Duration::from_secs(3);
-/// Number of entries that are corrected at once.
+/// Number of entries that are corrected concurrently.
 const CORRECTIONS_AT_ONCE: usize = 64;
-/// Maximum number of times that one call asks for a name that a lost answer or a crash has left taken.
+/// Maximum number of attempts to reserve a name that a lost reply or a crash has left taken.
 const RESERVATIONS_MAX: usize = 3;
 
 /// A bucket that a command would create.
@@ -53,7 +95,7 @@ pub(crate) struct NewBucket {
     pub(crate) volume: VolumeName,
     pub(crate) name: BucketName,
     pub(crate) owner: UserInfo,
-    /// Whether any group may get it. Links and clones stay with the group that is asked.
+    /// Whether group 0 chooses its group. Links and clones stay in the group that got the call.
     pub(crate) is_placed: bool,
 }
 
@@ -65,12 +107,13 @@ impl Om {
             return Ok(());
         };
         let message = format!("OM group {id} has not reported its buckets since the recovery");
-        // Callers wait only for a group that is about to do so.
+        // Callers should retry only if the group is up, and so will list its buckets soon.
         let status = if takes_buckets(memory, *id) { Status::Retry } else { Status::Refused };
         Err(Failure::new(status, message).into())
     }
 
-    /// Runs a command that creates a bucket or a link, or names the group that must.
+    /// Runs a command that creates a bucket or a link, or redirects the caller to the group that
+    /// must run it.
     pub(crate) async fn create_bucket<C: Apply + Into<Command> + OmCall + Clone>(
         &self,
         memory: &LeaderMemory,
@@ -106,12 +149,13 @@ impl Om {
 
         let create = CreateReserved { entry: entry.clone(), creation: wrap(command) };
         let outcome = self.propose(create).await;
-        // If this fails, the next report finds the entry.
+        // If this fails, the next report to group 0 finds the stale entry.
         let _ = self.correct(vec![entry], true).await;
         Output::from_reply(outcome?).ok_or_else(wrong_reply)
     }
 
-    /// Waits until a call may change the directory, and checks it again after that wait.
+    /// Takes the directory lock, then repeats the access check, which may have become stale during
+    /// the wait.
     async fn lock_directory<'a>(
         &self,
         memory: &'a LeaderMemory,
@@ -125,7 +169,7 @@ impl Om {
         Ok((turn, lock))
     }
 
-    /// Returns `InGroup` unless group 0 itself should answer the creation of a bucket.
+    /// Chooses the group for a new bucket. Returns the redirect `InGroup` unless that is group 0.
     async fn place(&self, memory: &LeaderMemory, new: &NewBucket) -> Result<(), CallError> {
         let groups = self.read_applied(|view| Ok(cross_group::list(view)?))?;
         if groups.len() == 1 {
@@ -133,12 +177,14 @@ impl Om {
         }
 
         let chosen = match self.read(|view| Ok(bucket::row(view, &new.volume, &new.name)?)).await? {
-            // The owner would be told that it has the bucket, and only that group knows.
+            // The owner must be told that it already has the bucket, but only that group knows
+            // whether the bucket exists.
             Some(row) if row.owner.id == new.owner.id => Some(row.id.group()),
             Some(_) => None,
             None => {
                 self.check_directory_is_whole(memory)?;
-                // A gateway that remembers the last bucket with this name writes blocks for its group.
+                // A gateway may still cache a deleted bucket of this name, and write blocks for
+                // that bucket's group. So use the same group, or wait until caches expire.
                 let freed = memory.freed_names.lock().get(&new.name).copied();
                 let freed = freed.filter(|(at, _)| at.elapsed() < BUCKET_CACHE_TTL);
                 let former = freed.map(|(_, group)| group);
@@ -154,7 +200,7 @@ impl Om {
         further.map_or(Ok(()), |group| Err(Rejection::InGroup(group).into()))
     }
 
-    /// Takes a name in the directory. Returns None if this group has the name already.
+    /// Reserves a name in the directory. Returns `None` if this group already has such a bucket.
     async fn reserve(
         &self,
         memory: &LeaderMemory,
@@ -187,7 +233,8 @@ impl Om {
         Err(Failure::new(Status::Retry, "the directory of buckets is being corrected").into())
     }
 
-    /// Runs a change that may delete a bucket or the links to its snapshots, or give it another owner.
+    /// Runs a change that may delete a bucket or the links to its snapshots, or give it another
+    /// owner.
     pub(crate) async fn change_bucket<T>(
         &self,
         memory: &LeaderMemory,
@@ -204,15 +251,16 @@ impl Om {
         let _turn = self.lock_directory(memory, account, request).await?;
 
         let output = change.await?;
-        // If the call is a repeat, the entries of its first attempt are not among these.
+        // If the call is a retry, `entries` lacks those that the first attempt made stale. So
+        // compare the whole directory as well.
         let unknown = |error: CallError| Failure::new(Status::Unknown, error.to_string());
         self.correct(entries, true).await.map_err(unknown)?;
         self.mend_directory(memory).await.map_err(unknown)?;
         Ok(output)
     }
 
-    /// Corrects all wrong entries of this group, and returns whether there were any. The caller holds
-    /// [`LeaderMemory::directory`].
+    /// Corrects all wrong entries of this group, and returns whether there were any. The caller
+    /// holds [`LeaderMemory::directory`].
     pub(crate) async fn mend_directory(&self, memory: &LeaderMemory) -> Result<bool, CallError> {
         if Box::pin(self.report(memory)).await? {
             return Ok(false);
@@ -228,7 +276,7 @@ impl Om {
             }
         }
 
-        // A recovery from a better source may bring buckets back, so nobody gets their names yet.
+        // A second restore from a better backup may bring buckets back, so keep their names.
         if self.is_closed()? {
             listed.clear();
         }
@@ -242,7 +290,8 @@ impl Om {
         Ok(true)
     }
 
-    /// Tells group 0 what has become of these buckets. `are_listed` says whether it has the entries.
+    /// Sends the current state of these buckets to group 0. `are_listed` says whether the directory
+    /// already has these entries.
     async fn correct(
         &self,
         entries: Vec<DirectoryEntry>,
@@ -284,21 +333,22 @@ impl Om {
     }
 }
 
-/// Remembers that a bucket may have been deleted, for as long as gateways may not know it.
+/// Records that a bucket may have been deleted, for as long as gateways may still cache it.
 pub(crate) fn note_freed(memory: &LeaderMemory, name: BucketName, group: OmGroupId) {
     let mut names = memory.freed_names.lock();
     names.retain(|_, (at, _)| at.elapsed() < BUCKET_CACHE_TTL);
     names.insert(name, (Instant::now(), group));
 }
 
-/// Returns whether a group has said lately that it takes buckets.
+/// Returns whether a group has recently reported that it accepts new buckets.
 fn takes_buckets(memory: &LeaderMemory, id: OmGroupId) -> bool {
     let report = memory.reported_at.lock().get(&id).copied();
     id.is_first() || report.is_some_and(|(at, takes)| takes && at.elapsed() < REPORT_TTL)
 }
 
-/// Chooses the group of a new bucket: that of its volume, that of the bucket that has just had its
-/// name, or else the open ones in turn.
+/// Chooses among the groups that are open for new buckets. Prefers, in this order, a group assigned
+/// to the volume, one that has recently reported that it accepts buckets, and the `former` group of
+/// this name. Ties are broken round-robin.
 fn choose_group(
     memory: &LeaderMemory,
     groups: &GroupRecords,

@@ -1,5 +1,4 @@
-//! The errors of this crate: why OM could not be opened, and how errors of consensus become
-//! replies.
+//! The error for opening OM, and the conversion of Raft and storage errors into replies.
 
 use consensus::{OpenError, ProposeError};
 use rpc::service::CallError;
@@ -46,7 +45,7 @@ pub(crate) fn of_store(error: &StoreError) -> CallError {
             Rejection::DamagedRow.into()
         }
         StoreError::Closed => Failure::new(error.status(), "om is stopping").into(),
-        // The text names files of this machine, so it goes to the log and not to clients.
+        // The message contains local file names, so it goes to the log and not to clients.
         error => {
             tracing::error!(?error, "a call could not read the state");
             Failure::new(error.status(), "om's state cannot be read").into()

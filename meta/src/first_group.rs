@@ -1,11 +1,23 @@
-//! What the leader of a further group asks of group 0: it has calls checked, copies settings, and
-//! reports.
+//! The calls that the leader of a secondary OM group (any group but 0) makes to group 0.
+//!
+//! Accounts, access keys and cluster-wide settings are in group 0, but a secondary group serves its
+//! buckets from its own state. On its own, it would keep accepting an access key that was revoked
+//! in group 0, or apply an outdated quota. So its leader does three things:
+//!
+//! * Before it serves a call, it has group 0 confirm that the credentials and the bucket name that
+//!   the gateway relied on are still valid (`admit`). Concurrent checks are batched.
+//! * The reply carries the version of group 0's settings. If the local copy is older, the leader
+//!   copies the rows that differ before it continues (`catch_up`). If group 0 was restored in the
+//!   meantime, the leader also ends its group's block id leases and gateway sessions.
+//! * Every second it reports its members, its usage and a hash of its bucket names, and learns the
+//!   usage of the other groups (`report`).
 //!
 //! Invariants:
-//! * Each attempt of a call is checked by a message that was sent after the attempt arrived.
+//! * Each attempt of a call is checked by a message that was sent after the attempt arrived. So a
+//!   revocation that completed before the call always takes effect.
 //! * The call then sees all settings that group 0 had at that check.
 //!
-//! Not here: names of buckets (see `directory`), the answers of group 0 (see `calls::groups`).
+//! Bucket names are handled in `directory`, and group 0's side is in `calls::om_groups`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,13 +44,14 @@ use crate::state::groups::directory::Refuse;
 use crate::state::groups::membership::NoteUsedElsewhere;
 use crate::state::groups::replicated_settings::{self, CopySharedRow, FinishCopy};
 
-/// Maximum number of rows that are changed at once, by one command or by one command each.
+/// Maximum number of rows in one command, or of concurrent commands with one row each.
 const ROWS_AT_ONCE: usize = 128;
 
 /// A shared row that differs: its key, its value in group 0, and its value here.
 pub(crate) type RowDifference = (ByteBuf, Option<ByteBuf>, Option<ByteBuf>);
 
-/// Keeps a caller from taking group 0's leader for ours, or its silence for an effect here.
+/// Translates a failure of a call to group 0. Passed on unchanged, `NotLeader` would send our
+/// caller to group 0's leader, and `Unknown` would suggest that its call may have taken effect.
 fn of_first_group(error: CallError) -> CallError {
     let CallError::Failed(failure) = error else { return error };
     let is_final = matches!(failure.status, Status::DiskFull | Status::Refused);
@@ -57,7 +70,7 @@ pub(crate) fn bucket_check(bucket: &BucketRef) -> AccessCheck {
     AccessCheck { bucket, ..key_check(Authority { access_key, access_version }) }
 }
 
-/// Returns what group 0 must confirm before a further group serves a call.
+/// Returns what group 0 must confirm before a secondary group serves a call.
 fn checks_of(request: &OmRequest) -> Vec<AccessCheck> {
     match (request, request.route()) {
         (OmRequest::CopyKey(call), _) => {
@@ -104,13 +117,12 @@ async fn read_all<F: Future<Output = Result<SharedRowPage, CallError>>>(
 }
 
 impl Om {
-    /// Makes a call to group 0.
     pub(crate) async fn call_first_group<C: OmCall>(&self, call: C) -> Result<C::Reply, CallError> {
         let first_group = self.config().first_group.as_ref().ok_or_else(wrong_reply)?;
         call_om(&**first_group, call).await.map_err(of_first_group)
     }
 
-    /// Returns an error unless a further group may serve this call.
+    /// Returns an error unless a secondary group may serve this call.
     pub(crate) async fn admit(
         &self,
         memory: &LeaderMemory,
@@ -125,8 +137,9 @@ impl Om {
         }
     }
 
-    /// Returns the error, unless an earlier attempt of this write has succeeded. The caller then goes
-    /// on, and gets the stored reply. A rejection is logged, so that no late attempt can succeed.
+    /// Fails with `error`, unless an earlier attempt of this write has succeeded. In that case the
+    /// caller should continue, and gets the stored reply. A rejection is written to the Raft log,
+    /// so that a delayed attempt cannot succeed afterwards.
     pub(crate) async fn refuse(
         &self,
         write_id: Option<WriteId>,
@@ -140,8 +153,8 @@ impl Om {
         }
     }
 
-    /// Has group 0 make a check, and copies its settings if they have changed. Does nothing in
-    /// group 0.
+    /// Sends an access check to group 0, and copies its settings if they have changed. Does nothing
+    /// in group 0.
     pub(crate) async fn check(
         &self,
         memory: &LeaderMemory,
@@ -154,7 +167,7 @@ impl Om {
         }
     }
 
-    /// Has group 0 make a check, and returns its state. Returns `None` in group 0.
+    /// Sends an access check to group 0, and returns that group's state. Returns `None` in group 0.
     pub(crate) async fn ask_for_check(
         &self,
         memory: &LeaderMemory,
@@ -170,12 +183,12 @@ impl Om {
         }
     }
 
-    /// Returns whether this group is closed after a recovery.
+    /// Returns whether this group is closed to clients after a recovery.
     pub(crate) fn is_closed(&self) -> Result<bool, CallError> {
         self.read_applied(|view| Ok(view.current()?.defaults.is_closed))
     }
 
-    /// Returns when this group has the settings and the era of this state of group 0.
+    /// Waits until this group has copied group 0's settings, at least as of `state`.
     async fn catch_up(&self, memory: &LeaderMemory, state: StoreState) -> Result<(), CallError> {
         let is_current =
             || self.read_applied(|view| Ok(replicated_settings::has_copied(view, state)?));
@@ -194,7 +207,8 @@ impl Om {
         memory: &LeaderMemory,
         state: StoreState,
     ) -> Result<(), CallError> {
-        // While this row is missing, the lease keeper looks for signs of an earlier life.
+        // The lease keeper takes the absence of this row as a sign that the group is new, and then
+        // checks whether SCM has served an earlier OM. So do not write the row first.
         if !self.read(|view| Ok(view.contains(META, META_DEFAULTS)?)).await? {
             return Err(Failure::new(Status::Retry, "the new group waits for SCM").into());
         }
@@ -257,7 +271,7 @@ impl Om {
             .collect())
     }
 
-    /// Reports to group 0, and takes in its answer. Returns whether the directory is right.
+    /// Reports to group 0 and applies its reply. Returns whether the directory hashes match.
     pub(crate) async fn report(&self, memory: &LeaderMemory) -> Result<bool, CallError> {
         let group = self.config().group;
         let read = move |view: &ReadView| {
@@ -291,7 +305,7 @@ impl Om {
         Ok(reply.directory_hash == directory_hash)
     }
 
-    /// Logs what has changed in the usage that a group has told this one.
+    /// Logs the changes in the usage that another group has reported.
     pub(crate) async fn note_usage(
         &self,
         group: OmGroupId,

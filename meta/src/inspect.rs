@@ -1,4 +1,4 @@
-//! Shows rows and commands as text, for the tests of the formats and for fuzzing.
+//! Formats rows and commands as text, for the format tests and for fuzzing.
 
 use std::fmt::Debug;
 

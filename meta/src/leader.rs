@@ -1,12 +1,9 @@
-//! Opens OM, and starts and stops the leader's work with each term of leadership.
+//! Opens OM, and runs the background workers while this replica is the Raft leader.
 //!
-//! A term begins with an empty `LeaderMemory` and new workers. When it ends, the workers are
-//! aborted. They may stop between any two steps, because every step is either a logged command,
-//! which apply completes, or a call to SCM that gets the same answer when it is repeated (see
-//! `workers`). A command that a leader proposed in its term is in the log before all entries of
-//! later terms, or not at all.
-//!
-//! Not here: who leads, and when a term begins and ends (consensus).
+//! Each term starts with an empty `LeaderMemory` and new workers, which are aborted when the term
+//! ends. Aborting them at any point is safe, because every step is either a Raft command, which is
+//! applied atomically, or an idempotent call to SCM (see `workers`). Raft guarantees that a command
+//! proposed in one term is either lost or applied before all entries of later terms.
 
 use std::sync::{Arc, Weak};
 
@@ -66,8 +63,8 @@ impl Om {
     }
 }
 
-/// Starts and stops the workers as leadership comes and goes. Returns when it is told to stop or
-/// this OM is dropped.
+/// Starts and stops the workers as this replica gains and loses leadership. Returns on shutdown, or
+/// when the OM is dropped.
 async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = om.upgrade() else { return };

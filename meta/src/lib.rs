@@ -1,35 +1,44 @@
-//! The Ozone Manager (OM) keeps volumes, buckets, keys, multipart uploads and lists of blocks. It
-//! is a replicated state machine whose rows are in redb.
+//! The Ozone Manager (OM) stores the namespace: volumes, buckets, keys, multipart uploads and the
+//! block lists of objects. It is a state machine that is replicated with Raft and keeps its rows in
+//! redb.
 //!
-//! The leader validates a write, makes its random choices and proposes a command with the time.
-//! Every replica then applies the command. A read is answered from a linearizable view of the rows.
+//! For a write, the leader validates the request, adds the time and any random values, and proposes
+//! the result as a command. Every replica then applies the command. A read is served from a
+//! linearizable view of the rows.
+//!
+//! A large cluster partitions its buckets among several OM *groups*, each a Raft group of its own.
+//! Group 0 also has the accounts and the directory of all buckets. The others are called
+//! *secondary* groups.
 //!
 //! ```text
-//!  calls/            the leader's handlers, by topic
-//!  state/            commands, rows, and what each command does to them
-//!  workers/          the leader's background work
+//!  calls/                 the leader's request handlers, by topic
+//!  state/                 the state machine: tables, commands, and how they are applied
+//!  workers/               the leader's background jobs
 //!
-//!  server.rs         proposals and views
-//!  leader.rs         opens OM; follows the terms of leadership
-//!  leader_memory/    what the leader keeps in memory
-//!  first_group.rs    what a further OM group asks of group 0
-//!  directory.rs      the names of buckets in several groups
-//!  locations.rs      where containers are
-//!  lock_clock.rs     which time is believed
-//!  seal.rs           encrypted secrets, signing keys
-//!  inspect.rs        rows and commands as text
-//!  recovery.rs       what a recovery reports and keeps
+//!  server.rs              `Om`: proposes commands and provides read views
+//!  leader.rs              opens OM; starts and stops the workers with each term
+//!  leader_memory/         the leader's state that is not replicated
+//!  first_group.rs         the calls from a secondary group to group 0
+//!  directory.rs           keeps bucket names unique across groups
+//!  locations.rs           cache of container locations
+//!  bucket_cache.rs        cache of decoded buckets
+//!  account_locks.rs       serializes each account's expensive calls
+//!  target_assignment.rs   which gateway delivers to which event or replication target
+//!  lock_clock.rs          protects object locks from a wrong system clock
+//!  seal.rs                encrypts stored secrets; derives signing keys
+//!  inspect.rs             rows and commands as text
+//!  recovery.rs            OM's hooks for disaster recovery
 //! ```
 //!
 //! Invariants:
-//! * OM hands nothing out from memory: every lease, loan and version has a row that a logged
-//!   command wrote.
-//! * The `block` table has a row for every block that is in use or waits for its deletion. The row
-//!   is deleted only after SCM has logged the block's deletion.
-//! * Apply reads no clock, draws no random numbers and sees no settings.
+//! * OM allocates nothing from memory alone: every range of block ids and every object version has
+//!   a row that a committed command wrote (see `calls::loan`).
+//! * The `block` table has a row for every block that belongs to stored data or awaits deletion.
+//!   The row is deleted only after SCM has logged the block's deletion.
+//! * Applying a command is deterministic: it reads no clock, random numbers or node settings.
 //!
-//! Not here: the S3 protocol (gateway), the bytes of keys (datanodes), permissions (gateways decide
-//! them; OM refuses decisions that are based on outdated configuration).
+//! OM does not speak S3 or handle object data. Gateways evaluate permissions, and OM rejects a call
+//! if that evaluation used outdated configuration.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 

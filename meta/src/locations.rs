@@ -1,10 +1,12 @@
 //! A cache of the container locations that SCM reported.
 //!
-//! The location of a settled container does not expire, so reads of old data never wait for SCM. A
-//! reader that meets a failure has it replaced. The cache grows with the containers that were read
-//! in this term, by about 100 bytes for each and 32 for each replica.
+//! Every read needs the datanodes of its containers, which only SCM knows. The location of a
+//! *settled* container, one that is neither open nor being repaired, never expires, so repeated
+//! reads of old data do not wait for SCM. If it becomes stale, the reader's request fails and the
+//! reader asks for a refresh (`RefreshLocations`).
 //!
-//! Not here: asking SCM (see `leader_memory`).
+//! The cache lasts for one term and has no size limit. It takes about 100 bytes for each container
+//! that was read, and 32 for each replica. `leader_memory` fills it.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +17,11 @@ use wire::storage::erasure::CodedContainer;
 /// Milliseconds for which the location of a container is used while it is open or being repaired.
 const UNSETTLED_TTL_MS: u64 = 10_000;
 
-/// A cache of container locations. Times are of the steady clock.
+/// All times are in milliseconds of the monotonic clock.
 #[derive(Debug, Default)]
 pub(crate) struct LocationCache {
     containers: BTreeMap<ContainerId, CachedLocation>,
-    /// The address that SCM named last for each datanode.
+    /// The address that SCM last reported for each datanode.
     addresses: BTreeMap<DatanodeId, DatanodeAddress>,
 }
 
@@ -61,7 +63,6 @@ impl LocationCache {
         self.containers.insert(location.container, entry);
     }
 
-    /// Forgets a container.
     pub(crate) fn remove(&mut self, container: ContainerId) {
         self.containers.remove(&container);
     }

@@ -1,31 +1,60 @@
-//! The time by which object locks end, and the floors with which the leader stamps commands.
+//! The lock clock: the time against which object locks and lifecycle rules are evaluated.
 //!
-//! A clock that jumps forward must not end a retention early. So a replica compares the wall clock
-//! with the steady clock since it started. If the wall clock has run ahead, retentions are judged
-//! by the time that has really passed, until an operator confirms the new time.
+//! An object under retention must not be deleted before its date, but the system (wall) clock can
+//! be wrong. If it jumps ten years ahead, every retention appears to have expired and lifecycle
+//! rules delete data, which correcting the clock does not bring back. If it is a year behind, a new
+//! object's default retention of 30 days is over as soon as the clock is corrected. Keeping an
+//! object too long only delays a deletion, so every doubt is resolved in that direction.
+//!
+//! # A wall clock that is ahead
+//!
+//! At startup, a replica pairs a trusted time with a reading of the monotonic clock. From this
+//! origin it computes what the wall clock should show. It trusts the wall clock while that is at
+//! most 30 s, plus 0.1% of the elapsed time, ahead of the computed time. Otherwise the lock clock
+//! is *held*: it shows the computed time until the wall clock is set back or an operator runs
+//! `ferrozone admin om confirm-time`.
+//!
+//! ```text
+//!   real time   wall clock     lock clock
+//!   12:00       12:00          12:00
+//!   12:10       12:10 + 10 y   12:10   held; a retention until 12:30 is still in force
+//!   12:40       12:40 + 10 y   12:40   held; that retention has expired on time
+//!   13:00       13:00          13:00   the wall clock was corrected and is trusted again
+//! ```
+//!
+//! # Restarts
+//!
+//! The monotonic clock does not survive a reboot, so the replica saves its knowledge in a file:
+//! every minute, at a clean shutdown, and as soon as it detects a jump.
 //!
 //! ```text
 //!   DIR/clock    GOOD AHEAD REACHED    in milliseconds
 //!
-//!   GOOD       the last time that was known to be right
-//!   AHEAD      how far the wall clock was ahead of it
-//!   REACHED    the good time at a key's commit plus the running time since, or 0 before the
-//!              first commit
+//!   GOOD       the time of the lock clock
+//!   AHEAD      how far the wall clock was ahead of it, or 0 if it was trusted
+//!   REACHED    the lock clock's time at a key commit plus the uptime since, or 0 before
+//!              the first commit
 //! ```
 //!
-//! This file carries the knowledge over a restart. It is written every minute, at an orderly end,
-//! and as soon as a jump is seen. A start believes the wall clock unless
-//! * it was ahead before, and has not been set back since, or
-//! * the replica has no peers, and the last good time is more than an hour ago. Then nothing tells
-//!   a jump from a long downtime. Peers would tell, because they refuse the messages of a leader
-//!   whose clock differs from theirs.
+//! At startup the wall clock becomes the origin, except in two cases, in which the lock clock
+//! resumes from GOOD:
 //!
-//! A clock that is behind must not shorten a retention either. So a replica without peers counts
-//! default retentions from REACHED if the wall clock is earlier.
+//! * The wall clock was ahead before the restart, and has not been set back.
+//! * The replica has no peers on other machines, and GOOD is more than an hour ago. It then cannot
+//!   tell a jump from a long downtime. Peers would detect a jump, because they reject the messages
+//!   of a leader whose clock differs from theirs.
 //!
-//! Holding a lock for too long only delays a deletion, so every doubt is decided that way.
+//! # A wall clock that is behind
 //!
-//! Not here: whoever controls the only node's machine can change the file.
+//! The leader attaches lower bounds on the time (`Floors`) to the commands that it proposes. The
+//! commit of an object carries the lock clock's time, and no later command is dated earlier (see
+//! `state::cluster::time`). That bound is only as recent as the last commit, so a replica without
+//! peers also uses REACHED. If the wall clock is behind REACHED by more than the tolerance above,
+//! default retentions start at REACHED. If it is more than a day behind, commands are dated no
+//! earlier than REACHED too, or lifecycle rules would later expire the new objects early.
+//!
+//! This protects against accidents only: whoever controls the machine of a single node can edit the
+//! file.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -40,47 +69,46 @@ use wire::status::Failure;
 
 use crate::state::cluster::time::{Floors, Stamp};
 
-/// How far the wall clock may run ahead, in milliseconds. Leap seconds and corrections by a time
-/// service stay below.
+/// How far the wall clock may be ahead and still be trusted. Leap seconds and NTP corrections are
+/// smaller.
 const AHEAD_MAX_MS: u64 = 30_000;
-/// The wall clock may also run faster than the steady one by one part in this many. Time services
-/// correct by less.
+/// The wall clock may also run faster than the monotonic clock by one part in this many. NTP slews
+/// it by less.
 const DRIFT: u64 = 1000;
-/// The longest downtime after which a replica without peers believes its clock. Most restarts and
-/// reboots are shorter.
+/// The longest downtime after which a replica without peers trusts its wall clock. Most restarts
+/// and reboots are shorter.
 const DOWNTIME_MAX_MS: u64 = 60 * 60 * 1000;
-/// How far the wall clock may be behind before the floor runs on without it, in milliseconds. Up to
-/// this, the floor waits for the clock, so small errors pass by themselves. Beyond it, lifecycle
-/// rules would remove new objects days early.
+/// If the wall clock is further behind than this, commands are dated by `reached_ms`, or lifecycle
+/// rules would expire new objects days early. A smaller error only stalls the dates until the clock
+/// catches up, so it corrects itself.
 const BEHIND_MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How often the two clocks are compared. A jump is forgotten if the process is killed before it
 /// was seen.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the file is written while nothing happens, in milliseconds.
+/// How often the file is written if no jump occurs.
 const WRITE_INTERVAL_MS: u64 = 60_000;
 
-/// The file's name.
 const FILE: &str = "clock";
 /// The file's name while it is being written.
 const NEW_FILE: &str = "clock.new";
 /// Maximum length of the file in bytes: three numbers of 20 digits.
 const FILE_BYTES_MAX: usize = 64;
 
-/// What is known about the time at some moment, and what the file says.
+/// The state of the lock clock at one moment. The file stores one of these.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct ClockReading {
-    /// The time by which locks end.
+    /// The time against which locks are evaluated.
     good_ms: UnixMs,
-    /// How far the wall clock was ahead of it.
+    /// How far the wall clock is ahead of `good_ms`, or 0 if it is trusted.
     ahead_ms: u64,
-    /// The time that has been reached at least, if the good time at a key's commit was right. 0 if
-    /// there was no commit.
+    /// A lower bound on the real time: `good_ms` at a key commit plus the uptime since. 0 if there
+    /// was no commit.
     reached_ms: UnixMs,
 }
 
 impl ClockReading {
-    /// Returns what the file says, or `None` if there is none, because the replica is new.
+    /// Reads the file. Returns `None` if there is none, because the replica is new.
     fn load(disk: &dyn DiskIo) -> io::Result<Option<Self>> {
         if !disk.list()?.iter().any(|name| name == FILE) {
             return Ok(None);
@@ -119,7 +147,7 @@ pub(crate) fn write_good_time(disk: &dyn DiskIo, good_ms: UnixMs) -> io::Result<
     ClockReading { good_ms, ..ClockReading::default() }.save(disk)
 }
 
-/// Two clocks at a moment at which the wall clock was believed.
+/// A trusted time, paired with the monotonic clock's reading at that moment.
 #[derive(Debug, Clone, Copy)]
 struct ClockOrigin {
     wall_ms: UnixMs,
@@ -131,8 +159,7 @@ impl ClockOrigin {
         Self { wall_ms, steady_ns: clock::steady_ns() }
     }
 
-    /// Returns what the wall clock should say at `now_ns`, and by how many milliseconds it may
-    /// differ.
+    /// Returns what the wall clock should show at `now_ns`, and the tolerance in milliseconds.
     fn expect(self, now_ns: u64) -> (UnixMs, u64) {
         let elapsed_ms = now_ns.saturating_sub(self.steady_ns) / 1_000_000;
         (self.wall_ms.saturating_add(elapsed_ms), AHEAD_MAX_MS + elapsed_ms / DRIFT)
@@ -149,7 +176,7 @@ impl ClockOrigin {
     }
 }
 
-/// Returns the time from which a replica counts after a start, if `before` is what the file says.
+/// Returns the lock clock's time at startup. `before` is the content of the file.
 fn first_ms(before: Option<ClockReading>, now_ms: UnixMs, has_peers: bool) -> UnixMs {
     let Some(before) = before else { return now_ms };
     let is_still_ahead =
@@ -158,15 +185,15 @@ fn first_ms(before: Option<ClockReading>, now_ms: UnixMs, has_peers: bool) -> Un
     if is_still_ahead || is_unsure { before.good_ms } else { now_ms }
 }
 
-/// What the replicas in one process know about the time. They share the machine's clock, so they
-/// must share their doubts about it too. A new voter inherits them, and a confirmation reaches all.
+/// The lock clock's state, shared by the replicas in one process. They read the same system clock,
+/// so they must agree on whether to trust it. A new replica inherits the state, and an operator's
+/// confirmation applies to all.
 #[derive(Debug, Clone, Default)]
 pub struct SharedClock {
     origin: Arc<OnceLock<Arc<Mutex<ClockOrigin>>>>,
     reached: Arc<Mutex<Option<ClockOrigin>>>,
 }
 
-/// The clock of a replica.
 pub(crate) struct LockClock {
     disk: Arc<dyn DiskIo>,
     origin: Arc<Mutex<ClockOrigin>>,
@@ -182,7 +209,7 @@ impl LockClock {
     pub(crate) fn open(disk: Arc<dyn DiskIo>, has_peers: bool) -> Self {
         let before = ClockReading::load(&*disk).unwrap_or_else(|error| {
             tracing::warn!(%error, file = FILE, "the file with the last known time cannot be read");
-            // Locks hold until an operator confirms the time.
+            // Without peers, locks then stay in force until an operator confirms the time.
             Some(ClockReading::default())
         });
 
@@ -199,8 +226,8 @@ impl LockClock {
         }
     }
 
-    /// Joins the clock of the other replicas in this process. Where this replica's file says
-    /// something else, the time that holds locks longer counts for all.
+    /// Merges this clock with that of the other replicas in the process. Where they disagree, all
+    /// use the time that keeps objects locked longer.
     pub(crate) fn share(&mut self, shared: &SharedClock) {
         let origin = shared.origin.get_or_init(|| self.origin.clone());
         let now_ns = clock::steady_ns();
@@ -222,7 +249,8 @@ impl LockClock {
         ClockReading { reached_ms, ..self.origin.lock().read(clock::now_ms(), now_ns) }
     }
 
-    /// Returns the stamp of a command that is proposed at `now_ns` on the steady clock.
+    /// Returns the wall time and its lower bounds for a command that is proposed at `now_ns` on the
+    /// monotonic clock.
     pub(crate) fn stamp(
         &self,
         now_ns: u64,
@@ -242,8 +270,8 @@ impl LockClock {
         }
         drop(reached);
 
-        // Peers would refuse a leader whose clock is behind, and one of them may have received a
-        // confirmation.
+        // With peers this is not needed, because they reject a leader whose clock is behind. And
+        // one of them may have received a confirmation that this replica has not seen.
         let behind_ms = reached_ms.saturating_sub(wall_ms);
         if behind_ms > error_ms && !has_peers() {
             floors.retention_ms = reached_ms;
@@ -254,18 +282,17 @@ impl LockClock {
         Stamp { wall_ms, floors }
     }
 
-    /// Returns the time by which retentions are judged.
+    /// Returns the time against which retentions are evaluated.
     pub(crate) fn now_ms(&self) -> UnixMs {
         self.read().good_ms
     }
 
-    /// Whether the wall clock is ahead, so that locks end by another time.
+    /// Whether the wall clock is ahead and therefore not trusted.
     pub(crate) fn is_held(&self) -> bool {
         self.read().is_held()
     }
 
-    /// Believes the wall clock from now on, and returns its time. Durable when it returns.
-    /// Blocking.
+    /// Trusts the wall clock from now on, and returns its time. Blocks until this is durable.
     pub(crate) fn confirm(&self) -> io::Result<UnixMs> {
         let mut written = self.written.lock();
         let now_ms = clock::now_ms();
@@ -278,10 +305,10 @@ impl LockClock {
         Ok(now_ms)
     }
 
-    /// Whether the file is old. Never blocks.
+    /// Whether the file needs to be written. Never blocks.
     fn is_due(&self) -> bool {
         let now = self.read();
-        // If the lock is held, another thread is already writing the present time.
+        // If the lock is held, another thread is already writing the current time.
         self.written.try_lock().is_some_and(|written| {
             now.is_held() != written.is_held()
                 || now.good_ms.abs_diff(written.good_ms) >= WRITE_INTERVAL_MS
@@ -352,7 +379,7 @@ impl Worker for ClockWriter {
 }
 
 async fn write_file(clock: Arc<LockClock>) {
-    // A panic was reported, and the next turn tries again.
+    // A panic has already been reported, and the next iteration tries again.
     let _ = task::spawn_blocking(move || clock.write()).await;
 }
 

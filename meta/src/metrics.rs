@@ -6,13 +6,12 @@ use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::RwLock;
 use wire::om::operator::LifecycleCounts;
 
-/// Handles to OM's metrics.
 pub(crate) struct Metrics {
     /// Requests by call.
     requests: RwLock<BTreeMap<&'static str, Counter>>,
-    /// Requests that were rejected. A rejection is an answer, not a failure.
+    /// Requests that were rejected because of their arguments or the state, such as a missing key.
     pub(crate) rejections: Counter,
-    /// Requests that got no answer.
+    /// Requests that failed, as opposed to being rejected.
     pub(crate) failures: Counter,
     /// Time from command to reply, in seconds: log, sync and apply.
     pub(crate) command_seconds: Histogram,
@@ -22,7 +21,7 @@ pub(crate) struct Metrics {
     pub(crate) blocks_handed_over: Counter,
     /// Blocks that reconciliation has freed, because no key owns them.
     pub(crate) orphans_freed: Counter,
-    /// Freed blocks that SCM has not taken over yet, counted up to a limit.
+    /// Freed blocks that have not been passed to SCM yet, counted up to a limit.
     pub(crate) deletion_backlog: Gauge,
     /// What lifecycle rules have removed, by kind.
     expired: [Counter; 4],

@@ -1,6 +1,7 @@
-//! OM's part in a recovery: its survey, and the clock of locks.
+//! OM's hooks for disaster recovery: planning it, and carrying the lock clock over.
 //!
-//! Not here: the rows of the new era (see `state::restored`), the recovery itself (consensus).
+//! The recovery itself is in `consensus`, and its changes to OM's rows are in
+//! `state::recovery::restored`.
 
 use std::io;
 
@@ -12,16 +13,17 @@ use wire::ids::{ClusterId, OmGroupId};
 use crate::lock_clock;
 use crate::state::OmState;
 
-/// Begins the survey from which OM is recovered. Its notable rows are the buckets with object lock.
+/// Returns a planner that compares the surviving copies of an OM group's state, to choose the one
+/// to recover from. The rows that it reports as notable are the buckets with object lock.
 pub fn survey(cluster: ClusterId, group: OmGroupId) -> RecoveryPlanner {
     RecoveryPlanner::new::<OmState>(group.name(), cluster.0)
 }
 
-/// Tells a recovered replica the last time that is known to be right, so that a clock that has
-/// jumped since ends no lock. Blocking.
+/// Stores the last trusted time in the directory of a recovered replica, so that a system clock
+/// that has jumped ahead since then does not expire object locks. Blocking.
 ///
 /// # Errors
-/// If its directory cannot be written.
+/// If the directory cannot be written.
 pub fn continue_clock(disk: &dyn DiskIo, good_ms: UnixMs) -> io::Result<()> {
     lock_clock::write_good_time(disk, good_ms)
 }

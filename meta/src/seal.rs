@@ -1,17 +1,27 @@
-//! The secrets of access keys and the material of encryption keys. They are stored encrypted, used
-//! only here, and never handed out.
+//! Encrypts ("seals") the secrets that OM stores, and derives request signing keys from them.
 //!
-//! A secret is encrypted by ChaCha20-Poly1305 with a key that is derived from the cluster key. It
-//! is bound to the name of its access key, so it cannot be decrypted if it is moved to another row.
-//! The nonce is chosen before the command is logged, and is part of the command.
+//! Verifying an S3 signature needs the secret key itself, so OM cannot store only a hash. But in
+//! plain text, any copy of the Raft log or of a backup would reveal all credentials. So the leader
+//! encrypts a secret before it proposes the command. It uses ChaCha20-Poly1305 or
+//! XChaCha20-Poly1305, with a key that is derived from the cluster key separately for each kind of
+//! secret. The random nonce is part of the command. A name is authenticated as associated data, so
+//! a ciphertext cannot be decrypted if it is moved to another row.
 //!
-//! A session token is encrypted in the same way, and bound to its temporary access key. So is the
-//! secret of a target, which gateways get because they call it. So is the cursor of a watch.
+//! ```text
+//!   plaintext                       bound to
+//!   secret of an access key         the access key id
+//!   material of an encryption key   the key's name
+//!   session token                   its temporary access key id
+//!   secret of a delivery target     the target's name
+//!   cursor of a watch               the bucket, the watcher and the prefix
+//! ```
 //!
-//! A rotation of the cluster key rewrites no row. Earlier keys still open what they have sealed,
-//! except session tokens.
+//! Gateways verify requests with derived signing keys, so stored secrets stay in OM. The exceptions
+//! are the secrets of targets, to which gateways connect, and root's credentials, of which every
+//! node keeps a copy (see `calls::root_key`).
 //!
-//! Not here: verifying requests (gateway and `auth`).
+//! Rotating the cluster key rewrites no row. Earlier cluster keys still decrypt what they
+//! encrypted, except session tokens.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -46,7 +56,6 @@ const TARGET_PURPOSE: &[u8] = b"ferrozone om seal of targets 1";
 /// The same for the cursors of watches.
 const CURSOR_PURPOSE: &[u8] = b"ferrozone om seal of cursors 1";
 
-/// Encrypts and decrypts secrets.
 pub(crate) struct SecretCipher(ClusterKey);
 
 /// A nonce that is long enough to be drawn at random any number of times.
@@ -69,7 +78,7 @@ impl SecretCipher {
         open: impl Fn(&C) -> Option<T>,
     ) -> Option<T> {
         let ring = self.0.ring();
-        // Whoever has an earlier key could forge tokens with it.
+        // An attacker with an earlier cluster key could forge tokens with it.
         let former = ring.former.iter().filter(|_| purpose != TOKEN_PURPOSE);
         let mut secrets = std::iter::once(&ring.current).chain(&ring.next).chain(former);
         secrets.find_map(|secret| open(&derive(secret, purpose)))
@@ -117,7 +126,7 @@ impl SecretCipher {
         Secret(URL_SAFE_NO_PAD.encode(sealed))
     }
 
-    /// Returns what a session token holds, if this cluster made it for this access key.
+    /// Returns the claims of a session token, if this cluster issued it for this access key.
     pub(crate) fn open_token(
         &self,
         access_key: &str,
@@ -193,7 +202,7 @@ fn derive<C: chacha20poly1305::KeyInit>(secret: &[u8; 32], purpose: &[u8]) -> C 
     C::new_from_slice(&hmac_sha256(secret, purpose)).expect("ChaCha20 has keys of 32 bytes")
 }
 
-/// Returns the nonce and the encrypted key, bound to `name`.
+/// Returns the nonce followed by the ciphertext. `name` is the associated data.
 fn encrypt(cipher: &XChaCha20Poly1305, name: &str, plain: &[u8], nonce: LongNonce) -> Vec<u8> {
     let payload = Payload { msg: plain, aad: name.as_bytes() };
     let sealed =

@@ -1,14 +1,13 @@
-//! The service itself. It answers reads from views of the state and writes by proposing commands.
+//! `Om`, the service object. It gives handlers and workers their two ways to reach the state:
+//! proposing a command, and reading from a view.
 //!
 //! ```text
-//!   write: validate -> (choose, draw) -> command -> Group::propose -> reply -> (token)
-//!   read:  validate -> Group::read -> rows of the view -> (tokens, locations)
+//!   write: validate -> add time and random values -> Group::propose -> reply -> sign tokens
+//!   read:  validate -> Group::read -> rows of the view -> add tokens and locations
 //! ```
 //!
-//! A read of a few rows runs where it is called, because it takes little time. Listings and other
-//! reads of many rows run on a blocking thread, so that they do not delay other tasks.
-//!
-//! Not here: handlers (see `calls`), decisions (see `state`), background work (see `workers`).
+//! A read of a few rows is fast, so it runs on the calling task. Listings and other large reads run
+//! on a blocking thread, so that they do not stall the async runtime.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -45,12 +44,12 @@ use crate::state::command::Command;
 use crate::state::{COUNTED_MAX, OmState, Output, Reply, RowsExt, StateError};
 use crate::target_assignment::ChangeSignals;
 
-/// The longest time for which a read token can open a block after the block was freed. Three clocks
-/// are involved: those of the leader that signed the token, of the datanode that checks it, and of
-/// the leader that computes the grace.
+/// How long after a block was freed a read token for it can still be valid. Three clocks may be
+/// skewed: those of the leader that signed the token, of the datanode that checks it, and of the
+/// leader that computes the grace period.
 const DELETE_GRACE_SHORT_MS: u64 = BLOCK_TOKEN_LIFE_MS + 3 * CLOCK_SKEW_MS;
 
-/// The Ozone Manager of this process.
+/// One replica of an OM group. It serves requests only while it is the Raft leader.
 pub struct Om {
     config: OmConfig,
     group: Group<OmState>,
@@ -64,7 +63,7 @@ pub struct Om {
     lock_clock: Arc<LockClock>,
     clock_keeper: lock_clock::ClockFileKeeper,
     change_signals: ChangeSignals,
-    /// None in group 0.
+    /// Batches the calls to group 0. `None` in group 0 itself.
     access_checks: Option<Arc<CallBatcher>>,
 }
 
@@ -75,13 +74,13 @@ pub struct OmStatus {
     pub group: GroupStatus,
     /// Buckets, counted up to 10,000.
     pub buckets: usize,
-    /// Ids left in the leases.
+    /// Block ids that are leased from SCM and not yet lent to a gateway.
     pub lease_ids_left: u64,
-    /// Freed blocks that SCM has not taken over yet, counted up to 10,000.
+    /// Freed blocks that have not been passed to SCM for deletion yet, counted up to 10,000.
     pub deletion_backlog_blocks: usize,
-    /// When the oldest of them was freed.
+    /// When the oldest of them was freed, in Unix milliseconds.
     pub deletion_oldest_ms: Option<u64>,
-    /// Rows of queued work, counted up to 10,000.
+    /// Rows in the work queue, counted up to 10,000.
     pub queued_work: usize,
     /// Status of the background workers.
     pub workers: Vec<WorkerStatus>,
@@ -151,7 +150,7 @@ impl Om {
         }
     }
 
-    /// Follows which replica leads.
+    /// Returns a receiver that is notified when the term or the leader changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -166,16 +165,17 @@ impl Om {
         self.group.backup(speed)
     }
 
-    /// Stops the background work, hands leadership over, finishes running calls, and closes the log
-    /// and the state.
+    /// Stops the workers, transfers leadership, finishes running calls, and closes the log and the
+    /// state.
     pub async fn shutdown(&self) {
         self.leader_task.stop().await;
         self.clock_keeper.stop(&self.lock_clock).await;
         self.group.shutdown().await;
     }
 
-    /// Waits until this OM leads and has applied an entry of its term. A sole voter gets there
-    /// after its replay. A replica with peers may never get there.
+    /// Waits until this replica is the leader and has applied an entry of its term. A sole voter
+    /// gets there after replaying its log. A replica with peers may wait forever. Fails if OM
+    /// stops.
     pub async fn wait_ready(&self) -> Result<(), Failure> {
         let mut leadership = self.leadership.clone();
         match leadership.wait_for(|now| now.is_leading).await {
@@ -184,7 +184,7 @@ impl Om {
         }
     }
 
-    /// Returns the status of this replica.
+    /// Returns the status of this replica. Fails if its state cannot be read.
     pub fn status(&self) -> Result<OmStatus, Failure> {
         let fault = |error| self.fault(&error);
         let view = self.group.view().map_err(fault)?;
@@ -227,7 +227,8 @@ impl Om {
         &self.metrics
     }
 
-    /// Returns the floor of this replica's era.
+    /// Returns the number that identifies this replica's era, the period since the last recovery.
+    /// It is 0 at first, and each recovery raises it.
     pub(crate) fn era_floor(&self) -> u64 {
         self.group().status().position.era.floor
     }
@@ -261,8 +262,8 @@ impl Om {
         self.group.member(raft_id).map(|member| member.address)
     }
 
-    /// How long freed blocks are kept for readers that still hold their list. While space is short,
-    /// the default is shortened to the time for which a read token can still be valid.
+    /// How long freed blocks are kept for downloads in progress. While space is short, the default
+    /// is reduced to the time for which a read token can still be valid.
     pub(crate) fn delete_grace_ms(&self) -> u64 {
         let is_default = self.config.delete_grace_ms == OmConfig::DELETE_GRACE_MS;
         if is_default && self.memory.read().is_space_short() {
@@ -277,7 +278,7 @@ impl Om {
         error::failure_of(self.store_error(error))
     }
 
-    /// Counts damaged rows that a worker skips. A replica with peers ends here instead.
+    /// Records damaged rows that a worker skips. A replica with peers is quarantined as well.
     pub(crate) fn count_damaged(&self, memory: &LeaderMemory, table: Table, row_keys: &[Vec<u8>]) {
         for row_key in row_keys {
             let error = StoreError::Corrupt { table: table.name(), row_key: row_key.clone() };
@@ -289,7 +290,7 @@ impl Om {
         }
     }
 
-    /// Records a damaged row that a call or a scrub has met, so that operators can see it.
+    /// Records a damaged row that a call or a scrub has found, so that operators can see it.
     pub(crate) fn note_damaged(&self, table: &'static str, row_key: &[u8]) {
         let memory = self.memory.read().clone();
         if memory.mark_damaged(table, row_key) {
@@ -297,7 +298,8 @@ impl Om {
         }
     }
 
-    /// Ends this replica for good if it has peers and a damaged row. It is rebuilt from the peers.
+    /// Quarantines this replica if the error is a damaged row and the replica has peers. It is then
+    /// rebuilt from them.
     pub(crate) fn stop_if_damaged(&self, error: &StoreError) {
         if matches!(error, StoreError::Corrupt { .. }) && self.has_peers() {
             self.group.quarantine(&error.to_string());
@@ -353,7 +355,7 @@ impl Om {
         self.group.scans().note_request();
     }
 
-    /// Logs a command and returns its output once it is applied.
+    /// Proposes a command and returns its output once it is committed and applied.
     pub(crate) fn propose<C: Apply + Into<Command>>(
         &self,
         command: C,
@@ -363,8 +365,8 @@ impl Om {
 
     /// Like [`Self::propose`], for a command whose priority depends on the state.
     ///
-    /// The command is encoded before the future exists. So the future has no room for it, and its
-    /// code is generated once per type of output.
+    /// The command is encoded before the future is created. So the future does not have to store
+    /// it, and its code is generated once per output type instead of once per command.
     pub(crate) fn propose_with<C: Apply + Into<Command>>(
         &self,
         command: C,
@@ -409,7 +411,8 @@ impl Om {
         self.group.read().await.map_err(|error| self.read_error(error))
     }
 
-    /// Returns a linearizable view for other groups, which must not wait for this one's disks.
+    /// Returns a linearizable view without waiting for log syncs, so that a slow disk in this group
+    /// does not delay the other groups.
     pub(crate) async fn view_beside_syncs(&self) -> Result<Arc<ReadView>, CallError> {
         self.group.read_beside_syncs().await.map_err(|error| self.read_error(error))
     }
@@ -420,12 +423,13 @@ impl Om {
         self.group.view().map_err(|error| self.fault(&error))
     }
 
-    /// Takes one step of a worker's scan of many rows, within the share that scans have.
+    /// Runs one step of a long background scan, throttled together with all other scans.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
         read: impl FnOnce(&ReadView, StepDeadline) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<Result<T, StoreError>, Failure> {
-        // The view is taken after the rest, because it keeps pages from being reused.
+        // Take the view after the throttling pause, because an open view keeps pages from being
+        // reused.
         let group = self.group.clone();
         let step = move |deadline| read(&group.view()?, deadline);
         self.group.scans().step(ScanSpeed::Yielding, step).await

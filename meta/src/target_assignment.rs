@@ -1,10 +1,13 @@
-//! Which gateway delivers to which target, and who waits for changes. Only the leader's memory has
-//! this.
+//! Assigns delivery targets (webhooks, brokers, replication destinations) to gateways, and wakes
+//! calls that wait for changes in a bucket.
 //!
-//! Claims are not logged, because they only prevent double work. Two gateways that deliver from one
-//! cursor each keep the order of a key, and a cursor never goes back.
+//! Any gateway can deliver a bucket's changes, but if all did, each change would be sent many
+//! times. So gateways claim targets every second. Each keeps those that it has, and gets unclaimed
+//! ones up to an equal share. The targets of a gateway that is silent for five seconds become free.
 //!
-//! Not here: cursors (see `state::subscription`).
+//! Claims are only in the leader's memory, because they merely prevent duplicate work. If two
+//! gateways deliver from the same cursor, each still keeps the changes of a key in order, and the
+//! cursor never moves back (see `state::journal::subscription`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -17,7 +20,7 @@ use wire::om::ClaimTargets;
 /// How long a silent gateway keeps its targets, in milliseconds. Gateways call every second.
 const ASSIGNMENT_TTL_MS: u64 = 5000;
 
-/// The gateways that have called lately, by their numbers.
+/// The gateways that have called recently, by id.
 #[derive(Default)]
 pub(crate) struct TargetAssignments(BTreeMap<u64, GatewayAssignment>);
 
@@ -28,7 +31,8 @@ struct GatewayAssignment {
 }
 
 impl TargetAssignments {
-    /// Returns which of the targets in `used` the caller has from now on. `now_ms` is steady.
+    /// Returns which of the targets in `used` are assigned to the caller from now on. `now_ms` is
+    /// monotonic time.
     pub(crate) fn claim(
         &mut self,
         request: ClaimTargets,
@@ -67,7 +71,7 @@ impl TargetAssignments {
 pub(crate) struct ChangeSignals(Mutex<BTreeMap<BucketId, Weak<Notify>>>);
 
 impl ChangeSignals {
-    /// Returns the signal of a bucket. It exists as long as somebody holds it.
+    /// Returns the signal of a bucket. It exists as long as a caller holds it.
     pub(crate) fn of(&self, bucket: BucketId) -> Arc<Notify> {
         let mut signals = self.0.lock();
         signals.get(&bucket).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -78,7 +82,7 @@ impl ChangeSignals {
         })
     }
 
-    /// Wakes all who wait for a bucket.
+    /// Wakes all calls that wait for this bucket.
     pub(crate) fn wake(&self, bucket: BucketId) {
         if let Some(signal) = self.0.lock().get(&bucket).and_then(Weak::upgrade) {
             signal.notify_waiters();

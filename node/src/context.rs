@@ -1,4 +1,4 @@
-//! What all parts of a running node share.
+//! The state that all components of a running node share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +45,7 @@ pub(crate) struct NodeContext {
     pub(crate) files: SharedFiles,
     pub(crate) stamps: NodeStamps,
     pub(crate) workers: Arc<Workers>,
-    /// Whether both groups have had a leader. Only a node that is alone waits for that.
+    /// Whether both groups have had a leader. It is true from the start on a node with peers.
     pub(crate) has_started: AtomicBool,
     /// The tasks that must stop before the replicas and datanodes do.
     pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,

@@ -10,8 +10,8 @@ use wire::ids::ClusterId;
 /// The name of the file in which a node keeps the targets of alerts.
 pub(crate) const ALERTS_NAME: &str = "alerts.json";
 
-/// The name of the node's record. It sorts before `cluster.json`, so a disk gets
-/// it first and is never taken for that of a single server.
+/// The file name of the node record. It sorts before `cluster.json`, so it is copied first and a
+/// disk is never mistaken for a single server's.
 pub(crate) const NODE_NAME: &str = "cluster-node.json";
 /// The name of the list of a node's disks.
 pub(crate) const LIST_NAME: &str = "disks.json";
@@ -23,12 +23,12 @@ pub(crate) fn released_by(dir: &Path) -> Option<ClusterId> {
     read_json(&dir.join(ADOPT_NAME)).ok()?.filter(|_| !fs::exists(&dir.join(LIST_NAME)))
 }
 
-/// Returns the path of the root credentials.
 pub(crate) fn credentials_file(data_dir: &Path) -> PathBuf {
     data_dir.join("credentials.json")
 }
 
-/// Reads a JSON file. `None` if it does not exist.
+/// Reads a JSON file, or returns `None` if it does not exist. Fails if it is unreadable or
+/// malformed.
 pub fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Option<T>> {
     match fs::current().read(file) {
         Ok(bytes) => serde_json::from_slice(&bytes)
@@ -39,7 +39,7 @@ pub fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Op
     }
 }
 
-/// Refuses a secret that every user of the machine can read.
+/// Fails if a secret file is accessible to all users of the machine.
 pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
     let metadata =
         fs::current().metadata(file).with_context(|| format!("look at {}", file.display()))?;
@@ -58,7 +58,8 @@ fn directory_of(file: &Path) -> &Path {
     file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."))
 }
 
-/// Writes a JSON file completely or not at all, durably, and readable only by this user.
+/// Writes a JSON file atomically and durably, readable only by this user. Concurrent writers of one
+/// file must be serialized, because they share a temporary file.
 pub fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let write = || -> anyhow::Result<()> {
         let (files, fresh) = (fs::current(), file.with_extension("new"));
@@ -81,8 +82,8 @@ where
     if is_current { Ok(()) } else { write_json(file, value) }
 }
 
-/// Writes a file that the server can do without. On a full disk it starts anyway, because users
-/// must be able to delete.
+/// Writes a non-essential file, and only warns if the disk is full. The server must start on a full
+/// disk, so that users can delete objects.
 pub(crate) fn write_unless_disk_full(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let Err(error) = write_json(file, value) else { return Ok(()) };
     let cause = error.root_cause().downcast_ref::<std::io::Error>().map(std::io::Error::kind);

@@ -1,7 +1,8 @@
-//! Where the simulator looks into a node.
+//! Hooks through which the simulator configures and observes a node.
 //!
-//! It shortens limits that have no key in the configuration, so that rare events happen within a
-//! minute. It also checks calls between the roles, which no client sees. A server has no hooks.
+//! The simulator shortens limits that have no configuration key, so that rare events happen within
+//! a minute. It also checks calls between the roles, which no client sees. A production server has
+//! no hooks.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -14,7 +15,7 @@ use rpc::service::{DatanodeService, Datanodes, OmService, ScmService};
 use scm::ScmConfig;
 use wire::ids::OmGroupId;
 
-/// How a datanode is called, and how it calls others.
+/// A datanode's incoming and outgoing interfaces, which a hook may wrap.
 pub struct DatanodeLinks {
     /// The datanode as its callers see it.
     pub service: Arc<dyn DatanodeService>,
@@ -39,13 +40,13 @@ pub trait Hooks: Debug + Send + Sync {
     /// May change the settings of the gateway, and wrap its client of OM.
     fn configure_gateway(&self, _config: &mut GatewayConfig, _om: &mut Arc<dyn OmService>) {}
 
-    /// Gets a replica of OM that has opened in `dir`.
+    /// Called after an OM replica has opened in `dir`.
     fn opened_om(&self, _dir: &Path, _group: OmGroupId, _om: Arc<dyn OmService>) {}
 
-    /// Gets a replica of SCM that has opened in `dir`.
+    /// Called after an SCM replica has opened in `dir`.
     fn opened_scm(&self, _dir: &Path, _scm: Arc<dyn ScmService>) {}
 
-    /// Gets a datanode that has opened in `dir`, and may wrap its links.
+    /// Called after a datanode has opened in `dir`, before it starts. May wrap its links.
     fn opened_datanode(&self, _dir: &Path, _datanode: &Datanode, _links: &mut DatanodeLinks) {}
 }
 

@@ -1,13 +1,18 @@
 //! One node of Ferrozone: its configuration, its identity, its ports, and the roles that it runs.
 //!
-//! [`join::prepare`] finds the node's identity, [`Node::start`] opens the node on a machine,
-//! [`Node::ready`] waits for the cluster and serves S3, and [`Node::shutdown`] stops it. A single
-//! server is a cluster of one node that has no address yet.
+//! [`join::prepare`] determines the node's identity, [`Node::start`] opens the node on a machine,
+//! [`Node::ready`] waits for the cluster and serves S3, and [`Node::shutdown`] stops it.
 //!
-//! A sole voter that finds its state file damaged ends the process, and the next start rebuilds the
-//! file. A program that has no supervisor calls [`platform::abort::set_restart`] for that start.
+//! Three terms recur in this crate:
+//! * A *single server* is a cluster of one node that has no address yet.
+//! * A *replica* is a member of a Raft group of OM or SCM, stored on one disk.
+//! * An *added group* is an OM group other than group 0, which an operator has added.
 //!
-//! Code map. Each line imports only those below it.
+//! A sole voter that finds its state file corrupt exits the process, and the next start rebuilds
+//! the file. A program that runs without a service manager calls [`platform::abort::set_restart`]
+//! to arrange that restart.
+//!
+//! Code map. The modules in each row import only those below them.
 //!
 //! | module | what it does |
 //! | --- | --- |
@@ -24,8 +29,8 @@
 //! | [`config`] | the settings. `role_config` derives those of each role |
 //! | [`hooks`], [`files`] | where the simulator looks into a node; small JSON files |
 //!
-//! Not here: what the roles do, and what belongs to the whole process, such as arguments, signals,
-//! the log's output and the runtime (`ferrozone server`).
+//! Not here: what the roles do, and process-wide concerns such as arguments, signals and the
+//! runtime (`ferrozone server`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 

@@ -1,5 +1,5 @@
-//! The process's log, written to standard error. The latest warnings and errors are also kept in memory,
-//! for the console.
+//! The process's log, written to standard error. The latest warnings and errors are also kept in
+//! memory, for the console.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -77,7 +77,7 @@ pub fn start_logging(filter: &str, is_quiet: &'static AtomicBool) -> anyhow::Res
 }
 
 fn parse_filter(filter: &str) -> anyhow::Result<Targets> {
-    // `Targets` would take a span for part of a target's name, which then matches nothing.
+    // `Targets` would parse a span as part of a target's name, which then matches nothing.
     ensure!(!filter.contains('['), "log filter {filter:?}: spans and fields are not supported");
 
     let given = filter.split(',').map(str::trim).filter(|directive| !directive.is_empty());

@@ -1,13 +1,13 @@
-//! The life of a node: starts the roles in order, and stops callers before those they call.
+//! A node's lifecycle: starts the roles in order, and stops callers before the services they call.
 //!
 //! ```text
-//!   start:     disks surveyed -> identity -> listeners bound -> roles opened -> admin API
-//!   ready:     datanode registered -> OM has a leader -> upgrade -> users -> buckets -> gateway
-//!   shutdown:  gateway finishes requests -> OM -> datanode -> SCM -> operators' port
+//! start:     disks discovered -> credentials -> listeners bound -> roles opened -> admin API
+//! ready:     datanode registered -> OM has a leader -> upgrade -> root user -> buckets -> gateway
+//! shutdown:  gateway drains requests -> OM -> datanodes -> SCM -> admin port
 //! ```
 //!
-//! Invariant: the operators' port answers before the roles open. It reports ready only when the
-//! node has started fully.
+//! Invariant: the admin port responds before the roles open, but reports ready only when startup is
+//! complete.
 
 use std::io;
 use std::sync::Arc;
@@ -49,16 +49,16 @@ use crate::roles::{RoleContext, Roles};
 use crate::supervisor::alerts::Alerts;
 use crate::supervisor::root_key::RootKeySync;
 
-/// A step in the life of a node. An `async fn` is compiled in the crate that awaits it, together with
-/// all the tasks that it spawns. Boxing keeps that code in this crate, at its optimization level.
+/// A boxed lifecycle step. An `async fn` is compiled in the crate that awaits it, together with all
+/// the tasks that it spawns. Boxing keeps that code in this crate, at its optimization level.
 type Step<'a, T> = LocalBoxFuture<'a, anyhow::Result<T>>;
 
 /// The task that serves a port.
 type ServerTask = JoinHandle<io::Result<()>>;
 
-/// A running node. Dropping it closes its ports, but only [`Node::shutdown`] stops it in order.
+/// A running node. Dropping it closes its ports, but only [`Node::shutdown`] stops it cleanly.
 ///
-/// A machine can run only one node, because the node installs its recorder of metrics.
+/// A `Machine` can run only one node, because the node installs its metrics recorder.
 pub struct Node {
     machine: Machine,
     config: Config,
@@ -82,9 +82,10 @@ pub struct Node {
     workers: Vec<JoinHandle<()>>,
     backups: Arc<LocalBackups>,
     backup_schedule: Option<JoinHandle<()>>,
-    /// The upgrade of an old store, as far as no gateway waits for it.
+    /// The background task that upgrades an old store, including the groups that no gateway waits
+    /// for.
     upgrade: Option<AbortOnDropHandle<()>>,
-    /// Admits other nodes while it lives.
+    /// Admits joining nodes until it is dropped.
     _sponsor: Option<Arc<Sponsor>>,
     /// Closes the ports of S3 and the console.
     draining: CancellationToken,
@@ -139,7 +140,7 @@ impl Node {
         let draining = stopping.child_token();
         let stop_guard = stopping.clone().drop_guard();
 
-        // Recovery may take long, so the operators' port and the console answer before it.
+        // Opening the roles may take long, so the admin port and the console start first.
         let readiness = Readiness::waiting("the roles of this process");
         let api = AdminApi::default();
         let admin_task = task::spawn(serve_operators(
@@ -229,9 +230,9 @@ impl Node {
         Ok(node)
     }
 
-    /// Waits until the roles take part in the cluster, then begins to serve S3.
+    /// Waits until the roles have joined the cluster, then starts serving S3.
     ///
-    /// Other nodes may take any time to start. The caller may drop the future and shut down.
+    /// The wait for other nodes is unbounded. The caller may drop the future and shut down.
     pub async fn ready(&mut self) -> anyhow::Result<()> {
         self.ready_after(async |_| Ok(())).await
     }
@@ -319,12 +320,13 @@ impl Node {
         &self.config
     }
 
-    /// Returns what may fail and how much space is usable, as `status` says it.
+    /// Returns the fault tolerance and the usable space, in the words of `status`.
     pub fn summary(&self) -> Step<'_, String> {
         Box::pin(async { Ok(self.admin_context()?.summary().await) })
     }
 
-    /// Returns whether the store is closed after a recovery.
+    /// Returns whether the store admits only the root user after a recovery. Returns false if OM
+    /// does not respond.
     pub async fn is_closed(&self) -> bool {
         let status = rpc::service::call_om(
             &**self.roles.om.first(),

@@ -28,7 +28,7 @@ const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
 
 /// Returns the size up to which the segments of a group's log grow.
 pub(crate) fn segment_bytes(config: &Config, group: Group) -> u64 {
-    // SCM logs little, and a small log leaves room on small disks.
+    // SCM logs little, and a small log saves space on small disks.
     config.om.log_segment.0.min(if group == Group::Scm { SCM_LOG_SEGMENT_BYTES } else { u64::MAX })
 }
 

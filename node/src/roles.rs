@@ -1,14 +1,13 @@
-//! Starts the roles that the configuration names, and connects them to each other and to other
-//! nodes.
+//! Starts the configured roles, and connects them to each other and to other nodes.
 //!
-//! A role in this process is called directly, one in another process through a stub. Both stand
-//! behind the same clients, which find the leader. A server with all roles is a cluster of one.
+//! A role in this process is called directly, and one in another process through an RPC stub. The
+//! same clients wrap both and find the leader, so a single server needs no separate code path.
 //!
-//! Invariant: the internal port answers before anything waits for a leader, because peers that start
-//! together need it to elect one.
+//! Invariant: the internal port is served before anything waits for a leader, because peers that
+//! start together need it to elect one.
 //!
-//! Not here: what runs on each disk (`supervisor`); the clients and routes (`cluster::network`); the
-//! gateway and the operators' port (`node`).
+//! Not here: what runs on each disk (`supervisor`); the clients and routes (`cluster::network`);
+//! the gateway and the admin port (`node`).
 
 use std::sync::Arc;
 
@@ -59,11 +58,8 @@ pub(crate) struct RoleContext<'a> {
 pub(crate) struct Roles {
     /// The disks, with all replicas and datanodes of this process.
     pub(crate) supervisor: Arc<Supervisor>,
-    /// Client of all groups of OM, wherever their leaders run.
     pub(crate) om: Arc<OmRouter>,
-    /// Client of SCM, wherever its leader runs.
     pub(crate) scm: Arc<ScmClient>,
-    /// Clients of the datanodes, wherever they run.
     pub(crate) datanodes: Arc<Datanodes>,
     stubs: Option<Arc<Stubs>>,
     /// The workers of all roles.
@@ -194,8 +190,8 @@ impl Roles {
     }
 }
 
-/// Returns the clients of all services, the replicas behind them, what other nodes can call, and the
-/// client of OM group 0.
+/// Returns the clients of all services, the replicas behind them, what other nodes can call, and
+/// the client of OM group 0.
 fn link(
     config: &Config,
     network: Option<&Network>,
@@ -240,12 +236,12 @@ fn link(
     (Links { om, scm, datanodes, nodes }, voters, served, first)
 }
 
-/// Asks the other nodes what they hold, before this node's replicas vote. Fails if another process runs
-/// as this node, because the two would vote twice. Nothing may answer at this node's own address before
-/// it listens there.
+/// Queries the other nodes before this node's replicas can vote. Fails if another process runs with
+/// this node's identity, because the two would vote twice. Also fails if another node responds at
+/// this node's own address.
 ///
-/// Nodes that do not answer in time are ignored. Peers then listen to only one of the two
-/// (`consensus`), and SCM tells the second one about the first.
+/// Nodes that time out are ignored. If a duplicate is missed, peers accept only one of the two
+/// processes (`consensus`), and SCM tells the second about the first.
 async fn ask_other_nodes(nodes: Option<&OtherNodes>) -> anyhow::Result<NodeSurveys> {
     let Some(nodes) = nodes else { return Ok(NodeSurveys::new()) };
     let own = &nodes.own.address;

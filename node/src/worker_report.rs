@@ -1,8 +1,7 @@
-//! Reports the workers, the program and the disks of this node to SCM, and pauses the workers that SCM names.
+//! Reports this node's workers, version and disks to SCM, and pauses the workers that SCM lists.
+//! While SCM is unreachable, no worker is paused or resumed.
 //!
-//! SCM's answer can also stop the node, if it was removed or another process has its identity.
-//!
-//! While SCM does not answer, every worker stays as it is.
+//! SCM's reply can also stop the node, if it was removed or another process has its identity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,9 +25,9 @@ pub(crate) struct WorkerReport {
     pub(crate) node: String,
     pub(crate) address: Option<HostPort>,
     pub(crate) hardware: Box<dyn Fn() -> NodeHardware + Send + Sync>,
-    /// Only the report of a whole process has them.
+    /// `None` in the report of a single disk.
     pub(crate) keys: Option<Arc<NodeKeys>>,
-    /// Only the report of a whole node of a cluster has them.
+    /// `None` in the report of a single disk, and on a single server.
     pub(crate) nodes: Option<Arc<OtherNodes>>,
 }
 
@@ -36,7 +35,7 @@ pub(crate) struct WorkerReport {
 async fn obey(nodes: &OtherNodes, standing: Standing) {
     let why = match standing {
         Standing::Member => None,
-        // A report can outlive its process, so only an answer proves that there are two.
+        // SCM may have a stale report of a stopped process, so only a reply proves a duplicate.
         Standing::Contested(address) => nodes.find_rival(&nodes.ask([address]).await),
         Standing::Duplicate(rival) => Some(nodes.explain_rival(&rival)),
         Standing::Removed => Some(format!(

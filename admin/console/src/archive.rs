@@ -1,5 +1,5 @@
 //! Downloads folders and selections as one zip file
-//! ([design 0040](../../docs/design/0040-scans-and-archives.md)).
+//! (docs/design/administration.md#search-usage-and-downloads).
 //!
 //! A download cannot send a body or show an error, so it takes two requests. `prepare` counts the
 //! objects, refuses what cannot work, and keeps the selection for the session. `download` lists the

@@ -17,7 +17,7 @@
 //!
 //! The console decides nothing about permissions. It signs each request as the user would, and
 //! whoever answers S3 requests and operators' calls decides as always
-//! ([design 0015](../../docs/design/0015-the-console-signs.md)).
+//! (docs/design/administration.md#the-console).
 //!
 //! Invariants:
 //! * Every route but signing in needs a session. None answers a request that another site's page

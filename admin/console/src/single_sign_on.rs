@@ -7,7 +7,7 @@
 //! The issuer sends the browser back to the page, not to the API. The page then finishes with a
 //! request of its own, so no route has to accept a request that another site has caused. The ID
 //! token is exchanged for a role's credentials as by any other client, so trust policies decide who
-//! is let in ([design 0035](../../../docs/design/0035-openid-connect.md)).
+//! is let in (docs/design/administration.md#single-sign-on).
 //!
 //! Not here: PKCE, state and nonce (`oidc`).
 

@@ -1,7 +1,7 @@
 //! The ACLs that requests set, and who owns new objects. This needs OM's users and the bucket's
 //! rules.
 //!
-//! Not here: ACLs as headers and XML (`protocol::acl`), what they allow (auth).
+//! Not here: ACLs as headers and XML (`protocol::object::acl`), what they allow (auth).
 
 use std::collections::{HashMap, HashSet};
 

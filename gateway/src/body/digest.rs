@@ -1,7 +1,7 @@
 //! Computes the digests of a body except MD5: CRC64NVME, and any that the request asks for.
 //!
-//! Not here: MD5 (`limits::shared_md5`), which digests a request asks for (`protocol::checksum`),
-//! CRCs of chunks (client).
+//! Not here: MD5 (`limits::shared_md5`), which digests a request asks for
+//! (`protocol::object::checksum`), CRCs of chunks (client).
 
 use auth::Sha256;
 use crc::{CrcAlgorithm, Digest as Crc};

@@ -8,7 +8,7 @@
 //! * Until the file begins, at most [`FIELDS_BYTES_MAX`] and one frame of the body are in memory.
 //! * What follows the file is ignored, as on AWS, but the form must be complete.
 //!
-//! Not here: what the fields mean (`protocol::form`).
+//! Not here: what the fields mean (`protocol::request::form`).
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;

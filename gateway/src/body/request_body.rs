@@ -10,7 +10,7 @@
 //! * The body is not polled before the first `next`, because polling makes hyper send
 //!   `100 Continue`.
 //!
-//! Not here: digests (`body::digest`) and claimed checksums (`protocol::checksum`).
+//! Not here: digests (`body::digest`) and claimed checksums (`protocol::object::checksum`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

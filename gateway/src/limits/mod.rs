@@ -1,5 +1,5 @@
 //! Divides memory, connections and the threads for MD5 among requests, so that nobody can take all
-//! of them. docs/design/0021 lists each limit.
+//! of them. docs/design/resource-limits.md lists each limit.
 //!
 //! Not here: what a caller is permitted to do (`access`).
 

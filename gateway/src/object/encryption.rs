@@ -1,7 +1,7 @@
 //! Finds the data keys of objects: makes one for each new object or upload, and opens that of a
 //! stored one.
 //!
-//! Not here: headers (`protocol::encryption`), encryption itself (`body::encryption`).
+//! Not here: headers (`protocol::object::encryption`), encryption itself (`body::encryption`).
 
 use rpc::service::CallError;
 use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, DataKeyHolder, Encryption, UploadInfo};

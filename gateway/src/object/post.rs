@@ -6,7 +6,7 @@
 //!
 //! Invariant: the file is read only after the signature and the policy were checked.
 //!
-//! Not here: reading forms (`body::form`), policies (`protocol::post_policy`).
+//! Not here: reading forms (`body::form`), policies (`protocol::request::post_policy`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

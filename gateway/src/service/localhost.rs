@@ -17,7 +17,7 @@
 //! Invariant: this is decided once for a request, so its signature, permission and handler see the
 //! same bucket.
 //!
-//! Not here: other domains, under which every name is a bucket's (`protocol::target`).
+//! Not here: other domains, under which every name is a bucket's (`protocol::request::target`).
 
 use http::Method;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};

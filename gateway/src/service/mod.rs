@@ -1,6 +1,7 @@
 //! The gateway as an axum service: a stack of tower layers around the handlers of S3 and websites.
 //!
-//! docs/design/0022 explains where it differs from a usual axum application, and why.
+//! docs/design/code-structure.md#the-gateway explains where it differs from a usual axum
+//! application, and why.
 //!
 //! Not here: connections (`server`), the table of operations (`routes`).
 

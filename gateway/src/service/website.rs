@@ -13,7 +13,8 @@
 //! 4. A rule with the error's code redirects.
 //! 5. The error document is shown with the error's status, or a plain page.
 //!
-//! Not here: the configuration (`protocol::website`), which hosts are websites (`layers::host`).
+//! Not here: the configuration (`protocol::bucket_config::website`), which hosts are websites
+//! (`layers::host`).
 
 use std::sync::Arc;
 

@@ -1,22 +1,51 @@
-//! Reads a range of one block from its replicas or shards. Downloads, copies of objects and the
-//! building of shards all use it. A replica counts as a code with one data piece.
+//! Reads a range of one block from its replicas or shards, with hedged requests.
 //!
-//! ```text
-//!   all pieces of the range are asked for at once, each from its best holder
-//!     `- it fails, stalls or is slow --> also another replica, or the same rows of k other pieces
-//!          `- too few are healthy --> also the suspects
-//!               `- too few are left --> one chunk at a time, also where damage was reported
-//!   a chunk has another CRC than the block had --> again, without each shard that it came from
-//! ```
+//! Downloads, object copies and the building of shards all use this reader. It treats a replicated
+//! block as an erasure code with one data piece. *Rows* are byte offsets within a piece: with k
+//! data pieces, any rows of one piece can be decoded from the same rows of k others (see `stripe`).
 //!
-//! A read of a whole block uses parity in this process instead of fetching as much remote data.
+//! # Hedged reads
 //!
-//! Invariant: every byte that is returned has the CRC that the gateway computed when it wrote the
-//! block. A replica's datanode checks the list of these CRCs against the block's digest. For pieces,
-//! that list is the descriptor, which is checked here.
+//! A disk that hangs returns no error, and a coded block is only as fast as its slowest piece. A
+//! fixed timeout does not solve this: a long one stalls every download, and a short one doubles the
+//! load just when all disks are busy. So a waiting reader checks the health of the datanodes every
+//! 250 ms (see `rpc::health`). If one is slow or stalled, the reader requests the same data
+//! elsewhere, keeps the first request open, and uses whichever completes first.
 //!
-//! Not here: the layout of pieces (`stripe`), reading ahead and asking OM for new locations
-//! (`key_reader`), who is suspected (`health`).
+//! For example, with a 4+2 code:
+//!
+//! 1. The reader requests data pieces 0 to 3 concurrently. Pieces 0, 1 and 3 arrive.
+//! 2. After about a second, probes report the disk with piece 2 as stalled.
+//! 3. Decoding piece 2 needs four other pieces, and three are already here, so the reader requests
+//!    only parity piece 4.
+//! 4. If piece 4 arrives first, the reader decodes piece 2 and cancels the stalled request.
+//!
+//! For each piece, it uses the first of these options that is available:
+//!
+//! 1. A datanode that has the piece and is neither slow nor stalled, or else k such datanodes to
+//!    decode it from.
+//! 2. The same, but including slow datanodes.
+//! 3. All remaining datanodes, because it is unknown which stalled one will recover first.
+//!
+//! A request to a stalled datanode is abandoned after 2 s, or after 30 s in a *patient* read, which
+//! `key_reader` makes as its last attempt.
+//!
+//! A read of a whole block decodes from parity on this process's own datanodes instead of fetching
+//! the same amount of remote data, because decoding is cheaper than a transfer.
+//!
+//! # Corruption
+//!
+//! A datanode fails a whole request if one chunk is corrupt. If that leaves too few sources, the
+//! reader retries one chunk at a time, so that replicas with corruption in different chunks still
+//! add up to an intact block.
+//!
+//! A shard can also return bytes that match its own checksums but not those of the block. After
+//! decoding, any of the inputs could be the cause. The reader then repeats the read without each
+//! input in turn, then without pairs of them, and so on, for at most 64 reads.
+//!
+//! Invariant: every returned chunk has the CRC that the gateway computed when it wrote the block.
+//! For a replica, the datanode verifies the list of CRCs against the block's digest. For a coded
+//! block, that list is in the descriptor stored after each piece, and is verified here.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -45,9 +74,8 @@ use wire::storage::health::{Health, PROBE_INTERVAL, PROGRESS_TIMEOUT, STALL_TIME
 use crate::metrics;
 use crate::stripe::{DESCRIPTOR_BYTES_MAX, Descriptor, Stripe, combine, slice_runs};
 
-/// Size of a chunk in bytes.
 const CHUNK: u64 = CHUNK_BYTES as u64;
-/// Stands for the descriptor where the start of some rows is expected.
+/// A sentinel row offset that identifies a request for the descriptor.
 const DESCRIPTOR_START: u64 = u64::MAX;
 /// Maximum number of reads in the search for the shards that have sent wrong bytes.
 const SEARCH_READS_MAX: usize = 64;
@@ -55,11 +83,11 @@ const SEARCH_READS_MAX: usize = 64;
 /// Where the blocks of a container are read from.
 #[derive(Clone)]
 pub struct BlockSources {
-    /// How datanodes are reached.
+    /// The connections to datanodes, and their health.
     pub datanodes: Arc<Datanodes>,
     /// The replicas or shards.
     pub location: Arc<ContainerLocation>,
-    /// Permission to read from them.
+    /// The block token that authorizes the reads.
     pub token: BlockToken,
 }
 
@@ -94,7 +122,7 @@ impl BlockSources {
             Status::NotFound => tracing::debug!(%block, %datanode, "a replica lacked a block"),
             _ => tracing::warn!(%block, %datanode, %failure, "a replica failed a read"),
         }
-        // A bad block, a bad token or a refusal says nothing about the datanode.
+        // A bad block, a bad token or a rejection says nothing about the datanode's health.
         if matches!(failure.status, Status::Retry | Status::Unknown | Status::Internal) {
             self.datanodes.health().note_failure(&replica.datanode);
         }
@@ -129,7 +157,7 @@ impl BlockSources {
         ReadBlock { block, token, offset, length, ahead_bytes: 0, block_length, digest }
     }
 
-    /// Returns the chunks that hold the range of a request, which must begin with a chunk.
+    /// Returns the chunks that cover the requested range, which must start at a chunk boundary.
     async fn fetch(
         &self,
         replica: &ReplicaLocation,
@@ -156,13 +184,13 @@ impl BlockSources {
     }
 }
 
-/// Returns whether a failure means that the data is damaged or absent, and not just out of reach.
+/// Returns whether a failure means that the data is corrupt or missing, rather than unreachable.
 pub fn is_permanent(failure: &Failure) -> bool {
     matches!(failure.status, Status::NotFound | Status::Corrupt)
 }
 
-/// Ranks a failure by how much hope it gives. A datanode that is away may come back, but a damaged
-/// block may not recover.
+/// Ranks a failure by how likely a retry is to succeed; higher is more likely. An unreachable
+/// datanode may return, but a corrupt block may be lost.
 pub(crate) fn recoverability(failure: &Failure) -> u8 {
     match failure.status {
         Status::NotFound => 0,
@@ -184,7 +212,7 @@ fn joined(runs: Vec<ChunkRun>) -> Bytes {
     concat(runs.into_iter().map(|run| run.data).collect())
 }
 
-/// Joins parts. A single one is not copied.
+/// Concatenates buffers. A single buffer is returned without copying.
 pub fn concat(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() }
 }
@@ -192,26 +220,28 @@ pub fn concat(mut parts: Vec<Bytes>) -> Bytes {
 /// How a range is read.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadOptions {
-    /// The number of bytes after the range that will be read soon. Disks then fetch them at once.
+    /// The number of bytes after the range that will be read soon, as a read-ahead hint to the
+    /// disk.
     pub ahead_bytes: u64,
-    /// The memory in bytes for the inputs of decoding. One chunk of each is always allowed.
+    /// Memory limit in bytes for the inputs of decoding. One chunk per input is always allowed.
     pub decode_bytes: u64,
-    /// Whether to wait long for stalled datanodes that the read cannot do without.
+    /// Whether to wait 30 s instead of 2 s for stalled datanodes, and to retry those that had a
+    /// transient failure.
     pub is_patient: bool,
 }
 
-/// Reads one block. Several ranges can be read at once.
+/// Reads one block. Several ranges can be read concurrently.
 pub struct BlockReader {
     sources: BlockSources,
     local: LocalId,
     length: u64,
     digest: BlockDigest,
-    /// The numbers of the replicas. Of those that are equally healthy, the first is asked.
+    /// Indexes of the replicas in order of preference, which breaks ties in health.
     order: SmallVec<[usize; 8]>,
     descriptor: OnceLock<Descriptor>,
     /// The replicas that have failed, and why. Only a patient read asks them again.
     failures: Mutex<Vec<(usize, Failure)>>,
-    /// Counts it as work of its first replica, if there was a choice.
+    /// Counts this reader in the load of its preferred replica, if there was a choice.
     _load: Option<LoadGuard>,
 }
 
@@ -222,7 +252,7 @@ impl BlockReader {
         let mut order: SmallVec<_> = (0..location.replicas.len()).collect();
         let mut load = None;
 
-        // Replicas take turns by block, so that readers do not all go to the same one.
+        // Rotate the replicas by block ID, so that readers do not all choose the same one.
         if location.coded.is_none() && order.len() > 1 {
             let id = |replica: usize| location.replicas[replica].datanode.id;
             let counter = |replica: usize| datanodes.read_loads.of(id(replica));
@@ -248,7 +278,7 @@ impl BlockReader {
         self.failures.lock().iter().any(|(_, failure)| is_meant(failure.status))
     }
 
-    /// Whether a replica has failed or is suspected.
+    /// Whether any replica has failed this reader, or is stalled or dead.
     pub(crate) fn lacks_replica(&self) -> bool {
         let mut replicas = self.sources.location.replicas.iter();
         self.has_failure(|_| true) || replicas.any(|it| self.sources.health(it) >= Health::Stalled)
@@ -263,10 +293,12 @@ impl BlockReader {
         self.sources.datanodes.is_local(self.replica(replica).datanode.id)
     }
 
-    /// Returns the bytes `range` in parts. The range must be inside the block and not empty.
+    /// Returns the bytes `range` as a list of buffers. The range must be nonempty and inside the
+    /// block.
     ///
     /// # Errors
-    /// Returns the failure of a replica that gives most hope.
+    /// If too few replicas or shards can be read. Of their failures, returns the one for which a
+    /// retry is most likely to succeed.
     pub async fn read(
         &self,
         range: Range<u64>,
@@ -306,7 +338,8 @@ impl BlockReader {
         Ok(parts)
     }
 
-    /// Reads whole chunks. If one is wrong, searches for the fewest shards that must be left out.
+    /// Reads whole chunks. On a CRC mismatch, searches breadth-first for the smallest set of shards
+    /// to exclude.
     async fn read_chunks(
         &self,
         chunks: &Range<u64>,
@@ -334,7 +367,8 @@ impl BlockReader {
                     }
                     return Ok(parts);
                 }
-                // Every input of a decoded chunk is a suspect, so the search is shorter without it.
+                // Any input of a decoded chunk may be the wrong one, so retrying without optional
+                // decoding shortens the search.
                 Ok(Err(suspects)) if uses_local_parity => {
                     let is_parity = |it: &usize| self.piece_of(*it) >= self.data_pieces();
                     suspect_parity.extend(suspects.into_iter().filter(is_parity));
@@ -355,7 +389,7 @@ impl BlockReader {
         Err(ReadError::Failed(hopeful.unwrap_or_else(|| self.sources.wrong_bytes(self.local))))
     }
 
-    /// Returns the failure of a replica that gives most hope.
+    /// Returns the replica failure for which a retry is most likely to succeed.
     fn best_failure(&self) -> Option<Failure> {
         self.failures.lock().iter().map(|(_, it)| it).max_by_key(|it| recoverability(it)).cloned()
     }
@@ -445,11 +479,12 @@ impl BlockReader {
 
 enum ReadError {
     Failed(Failure),
-    /// Decoding would take too much memory. This many bytes can be read at once.
+    /// Decoding would exceed the memory limit. Retry with at most this many bytes per read.
     TooWide(u64),
 }
 
-/// Some rows of a piece. They begin with a chunk, and end with one or with the piece.
+/// A range of offsets in a piece. It starts at a chunk boundary, and ends at one or at the end of
+/// the piece.
 #[derive(Clone)]
 struct PieceRows {
     piece: u8,
@@ -470,7 +505,6 @@ impl PieceRows {
     }
 }
 
-/// A request that is under way.
 struct PendingFetch<'a> {
     replica: usize,
     part: PieceRows,
@@ -480,17 +514,16 @@ struct PendingFetch<'a> {
     was_stalled: bool,
 }
 
-/// Rows that have arrived.
 struct FetchedRows {
     replica: usize,
     part: PieceRows,
     runs: Vec<ChunkRun>,
 }
 
-/// The chunks that were read, or the replicas from which the first wrong one has come.
+/// The verified chunks, or the replicas that contributed to the first chunk with a wrong CRC.
 type CheckedChunks = Result<Vec<Bytes>, Vec<usize>>;
 
-/// One try to read some chunks.
+/// One attempt to read a range of chunks.
 struct RangeRead<'a> {
     reader: &'a BlockReader,
     options: ReadOptions,
@@ -503,8 +536,8 @@ struct RangeRead<'a> {
     candidates: SmallVec<[(usize, Health); 3]>,
     pending: SmallVec<[PendingFetch<'a>; 1]>,
     fetched: SmallVec<[FetchedRows; 1]>,
-    /// The replicas that have reported damage, each with the start of the rows that it was asked
-    /// for. None unless chunks are asked for one by one, so that damage costs only its own chunk.
+    /// The replicas that reported corruption, each with the first row of the failed request. `Some`
+    /// only when reading chunk by chunk, where corruption excludes a replica for just that chunk.
     damaged: Option<Vec<(usize, u64)>>,
     /// Whether requests were repeated because their datanodes had recovered.
     has_repeated: bool,
@@ -531,7 +564,7 @@ impl<'a> RangeRead<'a> {
         let failures = reader.failures.lock();
         let may_ask = |replica: &&usize| match failures.iter().find(|(it, _)| it == *replica) {
             Some((_, failure)) if failure.status == Status::Corrupt => retries_damaged,
-            // An impatient read of another range may have given up on it.
+            // A read of another range with the short timeout may have abandoned it.
             Some((_, failure)) => options.is_patient && !is_permanent(failure),
             None => true,
         };
@@ -607,7 +640,7 @@ impl<'a> RangeRead<'a> {
         ReadError::Failed(best.unwrap_or_else(|| Failure::new(Status::Retry, too_few())))
     }
 
-    /// Learns the health of all candidates. Ends the requests that have had their time.
+    /// Refreshes the health of all candidates, and cancels requests that have timed out.
     fn check_health(&mut self) {
         let reader = self.reader;
         let limit = if self.options.is_patient { PROGRESS_TIMEOUT } else { 2 * STALL_TIMEOUT };
@@ -627,7 +660,7 @@ impl<'a> RangeRead<'a> {
             }
         }
 
-        // After a pause of the network, a new connection is seconds faster than the old one.
+        // After a network outage, a new connection is seconds faster than one in TCP backoff.
         self.has_repeated |= !recovered.is_empty();
         self.pending
             .retain(|it| !timed_out.contains(&it.replica) && !recovered.contains(&it.replica));
@@ -637,7 +670,7 @@ impl<'a> RangeRead<'a> {
         }
     }
 
-    /// Sends the requests that are needed now. Suspects are asked only if the others are too few.
+    /// Sends the requests that are needed now. Slow or stalled datanodes are the last resort.
     fn plan(&mut self) -> Result<(), ReadError> {
         self.candidates.sort_by_key(|(_, health)| *health);
         let mut indirect = Vec::new();
@@ -651,7 +684,7 @@ impl<'a> RangeRead<'a> {
             let is_planned = self.ask_others(&part, Health::Failing)?
                 || self.ask(&part, Health::Slow)
                 || self.ask_others(&part, Health::Slow)?
-                // Which of the stalled ones returns first is not known.
+                // Ask all stalled ones, because any of them may recover first.
                 || self.ask(&part, Health::Dead) | self.ask_others(&part, Health::Dead)?;
             if !is_planned {
                 return Err(self.failure());
@@ -681,8 +714,8 @@ impl<'a> RangeRead<'a> {
     }
 
     /// Returns the remote data pieces that are decoded instead of fetched, one for each healthy
-    /// parity piece in this process. Decoding costs less CPU time than a transfer, and no bandwidth.
-    /// This applies only to whole blocks, whose other inputs are fetched anyway.
+    /// parity piece in this process. Decoding costs less CPU time than a transfer, and no
+    /// bandwidth. This applies only to whole blocks, whose other inputs are fetched anyway.
     fn pieces_replaced_by_local_parity(&self) -> Vec<u8> {
         let (reader, data_pieces) = (self.reader, self.reader.data_pieces());
         let is_whole = self.chunks == (0..reader.length) && self.damaged.is_none();
@@ -703,13 +736,14 @@ impl<'a> RangeRead<'a> {
         remote.iter().take(local_parity).map(|part| part.piece).collect()
     }
 
-    /// Returns how many rows can be decoded at once within the memory limit.
+    /// Returns how many rows can be decoded in one read within the memory limit.
     fn decode_rows_max(&self) -> u64 {
         chunk_start(self.options.decode_bytes / u64::from(self.reader.data_pieces())).max(CHUNK)
     }
 
-    /// Returns who should still be asked for rows: nobody (`Some(None)`) if they are here or on
-    /// their way. None if no holder has at least the health `worst`.
+    /// Chooses a replica to ask for `part`. Returns `Some(None)` if no request is needed because
+    /// the rows have arrived or are in flight, and `None` if no replica with them is as healthy as
+    /// `worst`.
     fn source_of(&self, part: &PieceRows, worst: Health) -> Option<Option<usize>> {
         if part.rows.is_empty() || self.fetched.iter().any(|rows| rows.part.covers(part)) {
             return Some(None);
@@ -729,14 +763,14 @@ impl<'a> RangeRead<'a> {
         }
     }
 
-    /// Makes sure that rows are on their way. Returns false if no holder is healthy enough.
+    /// Requests the rows if necessary. Returns false if no replica with them is healthy enough.
     fn ask(&mut self, part: &PieceRows, worst: Health) -> bool {
         let Some(source) = self.source_of(part, worst) else { return false };
         source.into_iter().for_each(|replica| self.send(replica, part.clone()));
         true
     }
 
-    /// Returns the same rows of all other pieces, as far as these have them.
+    /// Returns the same rows of all other pieces, clipped to each piece's length.
     fn other_pieces(&self, part: &PieceRows) -> Vec<PieceRows> {
         let count = self.reader.stripe().map_or(0, |stripe| stripe.code.shards());
         let same_rows = |piece| {
@@ -769,7 +803,8 @@ impl<'a> RangeRead<'a> {
         Ok(true)
     }
 
-    /// Asks for rows, and for the descriptor if that follows them and its damage cannot cost them.
+    /// Requests rows, and the descriptor too if it directly follows them. In chunk-by-chunk mode it
+    /// is requested separately, so that a corrupt descriptor does not fail intact rows.
     fn send(&mut self, replica: usize, part: PieceRows) {
         let has_descriptor = self.reader.lacks_descriptor()
             && part.rows.end == self.reader.piece_bytes(part.piece)
@@ -822,8 +857,8 @@ impl<'a> RangeRead<'a> {
         self.fetched.iter().find(|rows| rows.part.covers(part))
     }
 
-    /// Returns the rows that `part` is made of, if they have arrived: itself, or those to decode it
-    /// from. A piece that ends before the rows is known to be zero there.
+    /// Returns the inputs for `part` if they have arrived: `part` itself, or the rows to decode it
+    /// from. A piece that ends before these rows counts as zeros.
     fn inputs_of(&self, part: &PieceRows) -> Option<Vec<PieceRows>> {
         if self.fetched_of(part).is_some() {
             return Some(vec![part.clone()]);
@@ -834,7 +869,7 @@ impl<'a> RangeRead<'a> {
         (inputs.len() == needed).then_some(inputs)
     }
 
-    /// Makes rows of their inputs.
+    /// Returns the data of `part`, decoding it from `inputs` if necessary.
     fn runs_of(&self, part: &PieceRows, inputs: &[PieceRows]) -> Vec<ChunkRun> {
         let runs_of = |input: &PieceRows| match self.fetched_of(input) {
             Some(found) if !input.rows.is_empty() => {
@@ -878,7 +913,7 @@ impl<'a> RangeRead<'a> {
             return Some(Ok(runs.into_iter().map(|run| run.data).collect()));
         };
 
-        // Parity comes first, because it is read least often.
+        // List parity first as the likely cause, because it is read least often.
         let end = ((wrong + 1) * CHUNK).min(stripe.length);
         let pieces = stripe.piece_at(wrong * CHUNK)..=stripe.piece_at(end - 1);
         let used = parts.filter(|(part, _)| pieces.contains(&part.piece)).flat_map(|(_, of)| of);

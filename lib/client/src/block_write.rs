@@ -1,24 +1,38 @@
-//! Writes one block that is completely in memory.
+//! Writes one block from memory to a pipeline, the datanodes that store one container.
 //!
-//! An *attempt* sends the block under one id to every member of one pipeline. Replicas get the whole
-//! block, and shards their pieces. The first attempt that all its members have acknowledged wins.
+//! A block is durable only when every member of its pipeline has synced it. A quorum is not enough,
+//! because SCM assumes that each valid replica of a container has all its committed blocks. So one
+//! hung disk would stall the upload. But a short timeout would also fail writes to disks that are
+//! only busy, and their retries would add to the load.
 //!
-//! ```text
-//!   a member refuses or fails ------------> the attempt ends, and another begins
-//!   a member is suspected (see `health`) -> another begins on healthy members, and both go on
-//!   30 s without progress ----------------> the write fails
-//! ```
+//! The writer therefore keeps the block in memory, and writes it again elsewhere when necessary. An
+//! *attempt* sends the block under a new ID to all members of one pipeline: the whole block to
+//! replicas, or one piece to each shard. The first attempt that all its members acknowledge wins.
 //!
-//! The writer prefers a coded pipeline, then a full one of replicas. It takes two replicas instead
-//! of three only after a suspicion has lasted. Suspects are used if there is nothing else.
+//! | event | response |
+//! | --- | --- |
+//! | a member rejects the block or fails | end the attempt and start another |
+//! | a member is unhealthy (see `rpc::health`) | keep the attempt and start another in parallel |
+//! | a member is busy but healthy | wait |
+//! | 30 s without progress, or 40 failed attempts | fail the write |
+//!
+//! For example:
+//!
+//! 1. Attempt 1 sends the block as ID 17 to datanodes A, B and C. A and B acknowledge it.
+//! 2. About a second later, probes report C as stalled. Attempt 2 sends the block as ID 903 to A, B
+//!    and D. Attempt 1 continues, in case C recovers.
+//! 3. A, B and D acknowledge ID 903. The object will refer to that ID, and attempt 1 is cancelled.
+//! 4. `key_writer` releases ID 17, so that OM has its copies deleted.
+//!
+//! At most two attempts run concurrently. If the block has an erasure code, the writer prefers a
+//! coded pipeline, and otherwise a full set of replicas. It accepts two replicas instead of three
+//! only after a datanode has been unhealthy for a further second, so that a brief pause does not
+//! reduce redundancy. Unhealthy datanodes are the last resort. `loans` chooses among the pipelines.
 //!
 //! Invariants:
-//! * Every member of its pipeline has synced a block that is returned, with the digest that was
-//!   computed here. Acknowledgements of different attempts are never added up.
-//! * An id is used for one attempt.
-//!
-//! Not here: cutting a body into blocks, and releasing ids (`key_writer`), the choice among
-//! pipelines (`loans`), the layout of pieces (`stripe`).
+//! * A returned block was synced by every member of its pipeline, and each reported the digest that
+//!   was computed here. Acknowledgements from different attempts are never combined.
+//! * Each ID is used for only one attempt.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -43,39 +57,39 @@ use crate::loans::{LentBlock, Loans};
 use crate::metrics;
 use crate::stripe::{Descriptor, Stripe, length_of, slice_runs};
 
-/// Maximum number of attempts that run at once.
+/// Maximum number of concurrent attempts.
 const RUNNING_MAX: usize = 2;
-/// Number of attempts that may end before the next one must wait.
+/// Number of failed attempts that are retried immediately. Later retries wait for the next health
+/// check.
 const IMMEDIATE_RETRIES: u32 = 2;
-/// Maximum number of attempts that may end. They take at least ten seconds.
+/// Number of failed attempts at which the write fails. Reaching it takes about ten seconds.
 const RETRIES_MAX: u32 = 40;
 
-/// A block to write.
 pub(crate) struct BlockWrite<'a> {
     pub(crate) loans: &'a Arc<Loans>,
     pub(crate) datanodes: &'a Datanodes,
     pub(crate) replication: Replication,
-    /// The code with which it is written if all shards can be.
+    /// The erasure code to use if a pipeline with all shards is available.
     pub(crate) code: Option<ErasureCode>,
     pub(crate) runs: &'a [ChunkRun],
 }
 
-/// What has gone wrong with a block so far. Times are counted in checks, so that a pause of this
-/// process does not count.
+/// The failures of one block write so far. Durations advance with each health check instead of the
+/// clock, so that a pause of this process does not cause a timeout.
 #[derive(Default)]
 struct Setbacks {
-    /// The number of attempts that have ended.
+    /// The number of failed attempts.
     count: u32,
     last: Option<Failure>,
-    /// The time since the last one.
+    /// The time since the last failure.
     since_last: Duration,
     /// For how long no attempt has been able to make progress.
     stalled_for: Duration,
 }
 
 impl BlockWrite<'_> {
-    /// Writes the runs as one block, or their beginning if the cluster's blocks are shorter. `track`
-    /// learns of every id that is taken.
+    /// Writes the runs as one block, or only a prefix if they exceed the cluster's maximum block
+    /// length. `track` is called for every ID that is taken.
     pub(crate) async fn run(self, track: impl Fn(&LentBlock)) -> Result<BlockEntry, Failure> {
         let (mut attempts, mut setbacks) = (Vec::<Attempt>::new(), Setbacks::default());
         let (mut pieces, mut may_begin) = (None, true);
@@ -107,7 +121,7 @@ impl BlockWrite<'_> {
                         }
                         Ok(None) => may_begin = false,
                         Err(failure) if is_alone && is_final(&failure) => return Err(failure),
-                        // The attempts that still run wait for datanodes that SCM knows to be gone.
+                        // Any remaining attempts are waiting for datanodes that SCM knows are down.
                         Err(down) if down.status == Status::Refused
                             && (is_alone || down.needs_operator) => return Err(down),
                         Err(failure) => (setbacks.last, may_begin) = (Some(failure), false),
@@ -124,7 +138,7 @@ impl BlockWrite<'_> {
         }
     }
 
-    /// Returns an id for the next attempt, or None if none should begin now. It can be cancelled.
+    /// Returns an ID for the next attempt, or `None` if none should start now. Cancel-safe.
     async fn choose(
         &self,
         setbacks: &Setbacks,
@@ -140,7 +154,8 @@ impl BlockWrite<'_> {
             let taking = loans.take_avoiding(replication, length, &avoided);
             let lent = match replication.code() {
                 None if avoided.datanodes.is_empty() => None,
-                // Loans of replicas may be at hand while SCM does not answer.
+                // Stop waiting for a coded loan: SCM may be down while replicated loans are still
+                // cached.
                 Some(_) if setbacks.stalled_for >= 2 * STALL_TIMEOUT => {
                     taking.now_or_never().flatten()
                 }
@@ -151,14 +166,16 @@ impl BlockWrite<'_> {
             }
         }
 
-        // SCM may count a disk as full that would still take this block, so one must have said so.
+        // SCM may consider a disk full that would still accept this block, so fail only after a
+        // datanode has reported `DiskFull`.
         let was_full = setbacks.last.as_ref().is_some_and(|it| it.status == Status::DiskFull);
         if let Some(obstacle) = loans.obstacle(self.replication, &avoided)
             && (obstacle.status != Status::DiskFull || was_full)
         {
             return Err(obstacle);
         }
-        // A single failure is often that of a connection. After that, suspects are tried seldom.
+        // A single failure is often just a broken connection, so retry once. After that, try
+        // unhealthy datanodes at most once a second.
         let may_use_suspects =
             is_alone && (setbacks.count <= 1 || setbacks.since_last >= STALL_TIMEOUT);
         if avoided.datanodes.is_empty() || may_use_suspects {
@@ -167,7 +184,7 @@ impl BlockWrite<'_> {
         Ok(None)
     }
 
-    /// Begins an attempt. `pieces` keeps the coded pieces for later ones.
+    /// Starts an attempt. `pieces` caches the encoded pieces for later attempts.
     async fn begin(
         &self,
         lent: LentBlock,
@@ -260,7 +277,7 @@ impl BlockWrite<'_> {
         attempt.entry
     }
 
-    /// Makes later attempts of all writers avoid what has ended this one.
+    /// Records why an attempt failed, so that all writers avoid that container or datanode.
     fn learn_from(
         &self,
         attempt: &Attempt,
@@ -273,7 +290,8 @@ impl BlockWrite<'_> {
             Status::DiskFull => return self.loans.note_full(member.id),
             Status::Refused => {
                 self.loans.leave(block.container);
-                // One closing container is usual. After two, the other loans are probably old too.
+                // One closing container is normal. After a second failure, the other loans are
+                // probably stale too.
                 if before > 0 {
                     let coded = pipeline.replication.code().map(Replication::Coded);
                     self.loans.return_all(coded.unwrap_or(self.replication));
@@ -333,13 +351,13 @@ impl Setbacks {
     }
 }
 
-/// One id on its way to one pipeline. Dropping it stops its writes.
+/// The write of the block under one ID to one pipeline. Dropping it cancels the requests.
 struct Attempt {
     lent: LentBlock,
     entry: BlockEntry,
-    /// The members that have not answered yet.
+    /// The members that have not responded yet.
     members: Vec<MemberWrite>,
-    /// The number of members that a planted bug has done without.
+    /// The number of member failures that were ignored because of a planted bug.
     failed: usize,
     /// Whether the last check found a reason to begin another attempt.
     is_suspected: bool,
@@ -351,15 +369,15 @@ type AttemptOutcome = Result<(), (DatanodeAddress, Failure)>;
 struct MemberWrite {
     datanode: DatanodeAddress,
     write: BoxFuture<'static, Result<(), Failure>>,
-    /// Whether it has taken a run since the last check.
+    /// Whether it has accepted data since the last check.
     has_moved: Arc<AtomicBool>,
-    /// For how long it has not, while its node answered probes.
+    /// How long it has accepted no data although its node responded to probes.
     waited: Duration,
-    /// Whether its node has been silent since it last took a run.
+    /// Whether its node has been unresponsive at any time since it last accepted data.
     was_silent: bool,
 }
 
-/// Returns the place and the outcome of an attempt that has ended.
+/// Returns the index and outcome of an attempt that has finished.
 fn poll_attempts(
     attempts: &mut [Attempt],
     context: &mut Context<'_>,
@@ -398,10 +416,10 @@ impl Attempt {
         }
     }
 
-    /// Asks for the health of the members that have not answered. Returns whether all can make
+    /// Checks the health of the members that have not responded. Returns whether all can make
     /// progress, however slowly.
     fn check(&mut self, health: &Arc<HealthMonitor>) -> bool {
-        // Those that have answered are probed too, because a disk is slow only beside its peers.
+        // Also probe the members that have responded, because slowness is judged relative to peers.
         for member in &self.lent.pipeline.members {
             health.watch(member);
         }
@@ -426,9 +444,9 @@ impl MemberWrite {
             health.note_failure(&self.datanode);
             return Health::Stalled;
         }
-        // After a pause TCP may back off for long, and a new connection does not.
+        // After an outage, TCP may back off for a long time. A new attempt gets a new connection.
         let backs_off = self.was_silent && self.waited >= STALL_TIMEOUT;
-        // A congested link loses a connection now and then, and second attempts would add to its load.
+        // A congested link drops connections occasionally, and hedging would add to its load.
         let health = if verdict.is_from_failed_call { Health::Healthy } else { verdict.health };
         if backs_off { health.max(Health::Slow) } else { health }
     }

@@ -1,12 +1,11 @@
-//! Converts errors of OM to `Failure`, the error type of everything below S3. Its status tells
-//! callers what to do.
+//! Converts OM's errors to `Failure`, the error type of everything below the S3 layer.
 
 use rpc::service::CallError;
 use wire::om::Rejection;
 use wire::status::{Failure, Status};
 
-/// Converts the error of a call that OM has no reason to reject. If the session has ended, the
-/// caller may start again.
+/// Converts the error of a call that OM is not expected to reject. An ended session becomes
+/// `Retry`.
 pub(crate) fn failure_of(error: CallError) -> Failure {
     match error {
         CallError::Failed(failure) => failure,

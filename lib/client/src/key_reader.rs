@@ -1,31 +1,32 @@
-//! Reads a byte range of a key. It is cut into *windows*, of which several are read at once.
+//! Streams a byte range of an object, with read-ahead.
 //!
-//! ```text
-//!   window --> `BlockReader` of its block
-//!     `- fails --> ask OM where the container is now --> once more, and patiently
-//!          `- fails --> the stream ends with an error
-//! ```
+//! Reading one block after another would leave the network idle during each seek and round trip. So
+//! the range is split into *windows*, each part of one block, and up to eight are read concurrently
+//! by `block_reader`. They must fit in the memory that the caller has granted, which is initially
+//! [`READ_AHEAD_BYTES`]. A [`KeyCursor`] can release all its buffers while its client is slow.
 //!
-//! OM keeps the locations of settled containers without a limit of time. So it is also asked, in the
-//! background, whenever a read gets by without one of the replicas.
+//! # Stale locations and tokens
 //!
-//! An error item means that the rest cannot be read. The gateway then breaks the connection,
-//! because a truncated body must never end cleanly. If replicas failed for different reasons, the
-//! error is the one that gives most hope: a datanode that is away may come back, but a damaged
-//! block may not recover.
+//! A download can outlast the locations and block tokens that OM returned at its start. For
+//! example, a container may be moved or converted to shards meanwhile. If a window fails, the
+//! reader asks OM for the container's current location and retries once, with a longer timeout for
+//! stalled datanodes.
 //!
-//! Memory: the windows under way fit into what the caller has allowed, and takes out of its budget.
-//! That is [`READ_AHEAD_BYTES`] at first. A [`KeyCursor`] can give up all it holds while its client
-//! is slow.
+//! OM caches the locations of containers indefinitely unless they are open or being repaired. So
+//! the reader also requests a refresh in the background when a read succeeds although one of the
+//! replicas is unavailable.
 //!
-//! A download may take longer than a token lives. Before a block is read, OM renews its token if
-//! that expires soon, together with those of the blocks that follow. If a datanode refuses a token
-//! anyway, it is renewed once.
+//! Before a block is read, its token is renewed if it expires soon, together with those of the
+//! following blocks. If a datanode still rejects a token, it is renewed once.
 //!
-//! Invariant: the items together are exactly the requested range, or the last item is an error.
+//! # Errors
 //!
-//! Not here: which version is read and whether that is allowed (gateway), the choice of replicas
-//! and the checks of the bytes (`block_reader`).
+//! After an error, the rest of the range cannot be read. The gateway then aborts the connection, so
+//! that the client cannot mistake a truncated body for a complete one. If replicas failed for
+//! different reasons, the error is the one for which a retry is most likely to succeed.
+//!
+//! Invariant: the items of the stream are exactly the requested range, or the last item is an
+//! error.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -60,7 +61,6 @@ pub const READ_AHEAD_BYTES: usize = 2 * WINDOW_BYTES as usize;
 /// The most memory a cursor without read-ahead holds: one piece, and half of another that is
 /// being sent.
 pub const PIECES_BYTES: usize = (PIECE_BYTES + PIECE_BYTES / 2) as usize;
-/// Size of a chunk in bytes.
 const CHUNK: u64 = CHUNK_BYTES as u64;
 /// Size in bytes of a window without read-ahead.
 const PIECE_BYTES: u64 = 2 * CHUNK;
@@ -68,7 +68,7 @@ const PIECE_BYTES: u64 = 2 * CHUNK;
 const WINDOW_BYTES: u64 = 8 * CHUNK;
 /// Size in bytes of the longest window of a replica. Nothing of a window is sent before its end.
 const REPLICA_WINDOW_BYTES: u64 = 4 * WINDOW_BYTES;
-/// The maximum number of windows under way.
+/// The maximum number of windows in flight.
 const WINDOWS_MAX: usize = 8;
 /// A token that expires within this time is renewed before use. Clocks differ, and a replica may be
 /// slow.
@@ -81,7 +81,7 @@ pub type KeyStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
 pub struct KeyReader {
     session: Arc<Session>,
     datanodes: Arc<Datanodes>,
-    /// The containers whose locations were doubted lately.
+    /// The containers for which a background location refresh was requested recently.
     doubted: Mutex<BTreeSet<ContainerId>>,
 }
 
@@ -133,8 +133,8 @@ impl KeyReader {
         cursor
     }
 
-    /// Has OM ask SCM where a container is. Nobody waits for that, because SCM may be away while the
-    /// other replicas serve.
+    /// Asks OM in the background to refresh a container's location from SCM. The read does not
+    /// wait, because SCM may be down while the other replicas still work.
     fn doubt_location(self: &Arc<Self>, container: ContainerId) {
         if !self.doubted.lock().insert(container) {
             return;
@@ -150,7 +150,7 @@ impl KeyReader {
     }
 }
 
-/// A range that is being read.
+/// A read in progress, with its position and its read-ahead buffers.
 pub struct KeyCursor {
     reader: Arc<KeyReader>,
     bucket: BucketRef,
@@ -169,7 +169,7 @@ pub struct KeyCursor {
     ready: VecDeque<Bytes>,
     /// The windows that follow them, each with its end in the object.
     windows: VecDeque<(u64, AbortOnDropHandle<WindowOutcome>)>,
-    /// The bytes of the object that a disk was last told to fetch.
+    /// The range of the object that the last read-ahead hint covered.
     announced: Range<u64>,
     /// The position at the start or at the last seek.
     sequential_from: u64,
@@ -177,7 +177,7 @@ pub struct KeyCursor {
 
 type WindowOutcome = Result<Vec<Bytes>, Failure>;
 
-/// A range of a block that is read at once.
+/// A range of a block that is fetched in one read.
 struct Window {
     block: Arc<BlockReader>,
     range: Range<u64>,
@@ -201,11 +201,11 @@ struct BlockSlice {
     location: Arc<ContainerLocation>,
     /// Its reader, from the first window until the token or the location changes.
     block: Option<Arc<BlockReader>>,
-    /// Where in the object OM was asked where the container is now.
+    /// The position in the object at which the location was last refreshed.
     refreshed_at: Option<u64>,
-    /// Whether a datanode refused the token and OM was asked for another.
+    /// Whether a datanode rejected the token and a renewal was requested.
     is_renewed: bool,
-    /// Why OM could not be asked.
+    /// The error of the last failed call to OM.
     failure: Option<Failure>,
 }
 
@@ -214,7 +214,7 @@ impl BlockSlice {
         self.start + self.entry.length
     }
 
-    /// Returns the failure of a read, or that of OM if it gives more hope.
+    /// Returns the read's failure, or OM's if that is more likely to be transient.
     fn best_failure(&mut self, of_read: Failure) -> Failure {
         let of_om = self.failure.take();
         of_om.filter(|of_om| recoverability(of_om) > recoverability(&of_read)).unwrap_or(of_read)
@@ -253,7 +253,7 @@ impl KeyCursor {
         self.slices.iter().map(useful).max().unwrap_or(0) as usize
     }
 
-    /// Ends the calls to datanodes, and frees what was read ahead. The next read begins at `position`.
+    /// Cancels all requests and frees the read-ahead buffers. The next read starts at `position`.
     pub fn seek(&mut self, position: u64) {
         (self.ready, self.windows) = Default::default();
         if self.slices.front().is_none_or(|slice| slice.start > position) {
@@ -313,8 +313,8 @@ impl KeyCursor {
         Ok(data)
     }
 
-    /// Returns the window at `position`, and begins as many of the following ones as there is memory
-    /// for. A window that is alone needs no task.
+    /// Returns the window at `position`, and starts as many following windows as fit in memory. A
+    /// single window is read inline, without spawning a task.
     async fn read_window(&mut self) -> WindowOutcome {
         let mut start = self.windows.back().map_or(self.position, |(end, _)| *end);
         while self.windows.len() < WINDOWS_MAX
@@ -327,7 +327,7 @@ impl KeyCursor {
             self.windows.push_back((start, AbortOnDropHandle::new(task::spawn(window.read()))));
         }
 
-        // A caller that stops waiting must not lose the window.
+        // Await it in place, so that cancelling this future does not lose the window.
         let (_, first) = self.windows.front_mut().expect("the first window is always begun");
         let outcome = first.await;
         self.windows.pop_front();
@@ -338,7 +338,8 @@ impl KeyCursor {
         self.memory_bytes >= READ_AHEAD_BYTES as u64
     }
 
-    /// Returns the window from the byte `start` of the object on, if it can begin now.
+    /// Returns the window that starts at byte `start` of the object, or `None` if it cannot start
+    /// yet.
     fn next_window(&mut self, start: u64) -> Option<Window> {
         let (is_first, reads_ahead) = (start == self.position, self.reads_ahead());
         let slice = self.slices.iter_mut().find(|slice| start < slice.end())?;
@@ -354,8 +355,8 @@ impl KeyCursor {
         });
         let block = block.clone();
 
-        // A replica in this process has no latency to hide, and short windows stay in the CPU's cache.
-        // The windows of a coded block should reach all its pieces.
+        // A replica in this process has no latency to hide, and short windows stay in the CPU's
+        // cache. The windows of a coded block should reach all its pieces.
         let third = (self.memory_bytes / 3 / CHUNK * CHUNK).max(WINDOW_BYTES);
         let (usual, memory_bytes) = match slice.location.coded {
             _ if !reads_ahead => (PIECE_BYTES, 0),
@@ -379,8 +380,8 @@ impl KeyCursor {
             return None;
         }
 
-        // A disk learns of a longer range at once, so that it seeks once for it. Without memory for
-        // read-ahead, the range grows only while the client keeps up.
+        // Send the disk a read-ahead hint, so that it seeks once for a longer range. Without
+        // read-ahead memory, the hint grows only while the client keeps up.
         let mut ahead_bytes = 0;
         if start < self.announced.start || end > self.announced.end {
             let in_piece = block.piece_range(offset + length - 1).end - offset;
@@ -398,7 +399,7 @@ impl KeyCursor {
         Some(Window { block, range: offset..offset + length, options, end })
     }
 
-    /// Prepares another try of the window at `position`, or returns why there is none.
+    /// Prepares a retry of the window at `position`, or returns the final error.
     async fn recover(&mut self, failure: Failure) -> Result<(), Failure> {
         self.windows.clear();
         let slice = &mut self.slices[0];
@@ -417,8 +418,8 @@ impl KeyCursor {
         Ok(())
     }
 
-    /// Asks OM to renew the token of the first block, and those of later blocks that expire soon. If
-    /// that fails, the old token is used, and the datanode decides whether it is still valid.
+    /// Asks OM to renew the token of the first block, and those of later blocks that expire soon.
+    /// If that fails, the old token is used, and the datanode decides whether it is still valid.
     async fn renew_tokens(&mut self) {
         let is_due =
             |(at, slice): &(usize, &mut BlockSlice)| *at == 0 || expires_soon(&slice.token);
@@ -460,7 +461,8 @@ impl KeyCursor {
         }
     }
 
-    /// Makes the block with the byte `position` the first of `slices`.
+    /// Advances `slices` to the block that contains `position`, fetching block list pages as
+    /// needed.
     async fn find_slice(&mut self) -> Result<(), Failure> {
         loop {
             while let Some(slice) = self.slices.front() {

@@ -1,12 +1,12 @@
-//! Writes the blocks of a body, several at once, and keeps their list until it is committed.
+//! Writes the blocks of an object or part concurrently, and tracks them until they are committed.
 //!
-//! The caller gathers each block in memory. Of a long list, all but the last entries are staged in
-//! OM, so that a commit of any size is one bounded command.
+//! The caller buffers each block in memory, and `block_write` writes it. The block list of a very
+//! large body would not fit in one Raft command. So its leading entries are *staged*: they are sent
+//! to OM in advance, where they still belong to the gateway's session. The commit refers to them by
+//! one write ID and carries only the remaining entries.
 //!
-//! Invariant: blocks that are not committed are released, even if the writer is dropped half way.
-//!
-//! Not here: the length of blocks and their memory, ETag and S3 checksums (gateway), failures of
-//! datanodes (`block_write`).
+//! Invariant: blocks that are not committed are released to OM for deletion, even if the writer is
+//! dropped midway.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::error::failure_of;
 use crate::loans::{LentBlock, Loans};
 use crate::stripe::{length_of, slice_runs};
 
-/// Maximum number of blocks of one body that are written at once.
+/// Maximum number of blocks of one body that are written concurrently.
 const BLOCKS_UNDER_WAY_MAX: usize = 4;
 
 /// The settings of a [`KeyWriter`].
@@ -54,7 +54,7 @@ pub struct KeyWriter {
     /// The loans from the other OM groups.
     further_loans: Mutex<BTreeMap<OmGroupId, Arc<Loans>>>,
     datanodes: Arc<Datanodes>,
-    /// OM's last answer, and when it was asked.
+    /// The cached erasure coding settings from OM, and when they were requested.
     coding: Mutex<(Option<WriteCoding>, Option<Instant>)>,
 }
 
@@ -66,14 +66,14 @@ pub struct Block {
     pub code: Option<ErasureCode>,
 }
 
-/// What a body is written for.
+/// The destination of a body.
 #[derive(Debug, Clone)]
 pub struct BodyTarget {
-    /// The bucket.
+    /// The destination bucket, whose OM group lends the block IDs.
     pub bucket: BucketId,
-    /// The key.
+    /// The key under which the body will be committed.
     pub key: KeyName,
-    /// The upload, if the body is a part.
+    /// The multipart upload, if the body is a part.
     pub upload: Option<WriteId>,
 }
 
@@ -108,13 +108,13 @@ impl KeyWriter {
         Some(self.coding().await?.code)
     }
 
-    /// Returns how the cluster codes. If OM cannot tell, its last answer counts.
+    /// Returns the cluster's erasure coding settings, or the cached ones if OM does not respond.
     async fn coding(&self) -> Option<WriteCoding> {
         let (known, asked_at) = *self.coding.lock();
         if asked_at.is_some_and(|at| at.elapsed() < BUCKET_CACHE_TTL) {
             return known;
         }
-        // Bodies that are under way should not wait for an election.
+        // Uploads in progress should not wait for an election.
         let limit = if asked_at.is_some() { STALL_TIMEOUT } else { PROGRESS_TIMEOUT };
         let asked = Box::pin(timeout(limit, self.loans.session().call(GetWriteCoding {}))).await;
         let coding = asked.ok().and_then(Result::ok).unwrap_or(known);
@@ -169,7 +169,7 @@ impl KeyWriter {
         Ok(entries)
     }
 
-    /// Turns full disks into a reason to try again, if coding is about to make room on them.
+    /// Converts `DiskFull` to `Retry` if erasure coding is about to free space.
     async fn explain(&self, failure: Failure) -> Failure {
         if failure.status == Status::DiskFull
             && self.coding().await.is_some_and(|coding| coding.is_freeing_space)
@@ -192,7 +192,7 @@ pub struct KeySink {
 }
 
 impl KeySink {
-    /// Waits until another block may be under way. Fails if an earlier one has failed.
+    /// Waits until another block may be pushed. Fails if an earlier block has failed.
     pub async fn ready(&mut self) -> Result<(), Failure> {
         while self.under_way.len() >= BLOCKS_UNDER_WAY_MAX
             || self.under_way.front().is_some_and(AbortOnDropHandle::is_finished)
@@ -202,7 +202,7 @@ impl KeySink {
         Ok(())
     }
 
-    /// Begins to write the body's next block. `memory` is dropped when its bytes are.
+    /// Starts writing the next block. The `memory` guard is dropped when the block's buffers are.
     pub fn push(&mut self, block: Block, memory: impl Send + 'static) {
         let (writer, replication) = (self.writer.clone(), self.replication);
         let taken = self.written.taken.clone();
@@ -223,13 +223,13 @@ impl KeySink {
         Ok(self.written)
     }
 
-    /// Waits for the oldest block under way, and adds it to the list.
+    /// Waits for the oldest block in flight, and appends it to the block list.
     async fn take_oldest(&mut self) -> Result<(), Failure> {
         let Some(oldest) = self.under_way.pop_front() else { return Ok(()) };
         let stopped = |_| Failure::new(Status::Retry, "the gateway is shutting down");
         self.written.entries.extend(oldest.await.map_err(stopped)??);
 
-        // The commit must have an entry of its own.
+        // Always leave at least one entry for the commit.
         while self.written.entries.len() > self.writer.config.commit_blocks_max {
             Box::pin(self.stage(self.writer.config.commit_blocks_max)).await?;
         }
@@ -243,7 +243,7 @@ impl KeySink {
         let BodyTarget { bucket, key, upload } = &self.target;
 
         let make = |context: WriteContext| {
-            // The blocks must be released also if the answer never comes.
+            // Record the ID first, so that the blocks are released even if the response is lost.
             taken.ids.lock().staged = staged.or(Some(context.write_id()));
             let (key, blocks) = (key.clone(), blocks.clone());
             StageBlocks { context, staged, bucket: *bucket, key, upload: *upload, blocks }
@@ -295,14 +295,15 @@ impl WrittenBlocks {
         &self.entries
     }
 
-    /// Keeps the blocks, because a key or part refers to them. Those of lost attempts are released.
+    /// Call after a successful commit. Keeps the blocks, and releases only those of abandoned
+    /// attempts.
     pub fn committed(self) {
         self.taken.remove(&self.entries);
         self.taken.ids.lock().staged = None;
     }
 }
 
-/// What a body has taken from its session. Dropping this releases it.
+/// The block IDs and staged blocks that a body holds. Dropping this releases them.
 struct TakenBlocks {
     loans: Arc<Loans>,
     ids: Mutex<TakenIds>,

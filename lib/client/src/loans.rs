@@ -1,20 +1,44 @@
-//! The block ids that OM has lent to this gateway. Writers take them one by one.
+//! The gateway's side of block allocation: a pool of block IDs that OM has lent to it.
 //!
-//! A loan is fetched before it is needed, and its ids are used in order. The gateway gives a loan
-//! up when its token is about to expire, when a datanode refused its container, when its session
-//! has ended, or when it lies idle. The unused ids go back to OM. A loan whose pipeline has a datanode
-//! that is suspected or full rests, and is used again when that is over.
+//! Every block needs an ID that was never used, a pipeline of datanodes, and a token that
+//! authorizes the write. Requesting these per block would add a Raft commit to every PUT. But OM
+//! must know of an ID before it is written, or a gateway that crashed before committing the object
+//! would leak the block.
 //!
-//! A block goes to the first loan whose datanodes are idle, so a store with one writer fills one
-//! container, and short blocks share syncs. If all are busy, the block goes to those with the least
-//! work under way, and OM is asked for an *extra* loan in another container. That goes on until SCM
-//! says that all disks are in use.
+//! So OM allocates IDs in bulk. A *loan* is a range of up to 256 consecutive IDs in one container,
+//! with its pipeline and one token. OM records it under the gateway's session (see `rpc::session`),
+//! and writers take IDs from it without any call. Each ID is eventually committed as part of an
+//! object, released by the gateway, or reclaimed by OM, for example when the session ends.
+//!
+//! For example, with a loan of IDs 1000 to 1255:
+//!
+//! 1. The first 161 blocks use IDs 1000 to 1160.
+//! 2. Fewer than 96 IDs are now left, so the next loan is fetched in the background.
+//! 3. The container closes, and a datanode rejects block 1161. The gateway returns IDs 1162 to
+//!    1255, and the writer retries with an ID from another container. `key_writer` later releases
+//!    1161.
+//!
+//! A loan is also dropped when its token is about to expire, when its session has ended, or when it
+//! is idle, because a container with an outstanding loan cannot be retired. A loan with an
+//! unhealthy or full datanode is kept, but skipped until that datanode recovers.
+//!
+//! # Choosing a loan
+//!
+//! Using one container would limit a gateway to the speed of one set of disks. Always spreading
+//! blocks would keep many containers open and cost small blocks a sync each. So the number of
+//! containers follows the load. Among the usable loans with the highest redundancy:
+//!
+//! * A block goes to the first loan whose datanodes are idle, so a single writer fills one
+//!   container. For blocks under 1 MiB, datanodes count as idle until they average 1 MiB in flight,
+//!   so that these blocks share syncs.
+//! * If all are busy, it goes to the loan with the fewest bytes in flight, and the gateway requests
+//!   an *extra* loan in another container. This continues until SCM has no further disks to offer,
+//!   or the pool has 64 loans.
 //!
 //! Invariants:
-//! * An id is handed out only once.
-//! * Only one call at a time asks for a loan of a kind, and all writers may use the loan.
-//!
-//! Not here: what happens to an id (see `block_write`).
+//! * An ID is handed out only once.
+//! * For each replication type, at most one fetch is in flight per purpose: more IDs, IDs that
+//!   avoid certain datanodes, or an extra loan. All writers that wait for it share its result.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,22 +64,21 @@ use crate::error::failure_of;
 
 /// The next loan is fetched when fewer ids than this are left.
 const LOW_WATER: u32 = 96;
-/// Maximum number of containers that OM is asked to avoid, because they refused a write. Older
-/// ones are forgotten, since they are closed by then.
+/// Maximum number of containers that OM is asked to avoid because they rejected a write. Older
+/// entries are dropped, since those containers are closed by then.
 const AVOID_MAX: usize = CONTAINERS_MAX;
 /// Maximum number of containers of one kind that a gateway writes to. That many hard disks fill a
 /// network of 40 Gbit/s.
 const CONTAINERS_MAX: usize = 64;
-/// No loan is fetched ahead while this many at hand are of no use, because they have a datanode that
-/// is avoided.
+/// Prefetching stops while this many cached loans are unusable because of an avoided datanode.
 const USELESS_LOANS_MAX: usize = 8;
 /// Maximum number of loans of one kind.
 const LOANS_MAX: usize = CONTAINERS_MAX + 2 * USELESS_LOANS_MAX;
-/// Blocks shorter than this many bytes share datanodes until these have this much under way.
+/// Blocks smaller than this share datanodes until each has this many bytes in flight.
 const SHARED_BYTES: u64 = 1 << 20;
 /// How long a datanode that lacked space is avoided. SCM knows of it by then.
 const FULL_DATANODE_TTL: Duration = Duration::from_secs(10);
-/// How long a loan is kept without use, unless no other was used since. Its container may have
+/// How long an unused loan is kept, unless it is the most recently used one. Its container may have
 /// closed, and cannot be retired while the loan lasts.
 const IDLE_LOAN_TTL: Duration = Duration::from_secs(300);
 
@@ -65,7 +88,7 @@ pub(crate) struct LentBlock {
     pub(crate) block: BlockId,
     pub(crate) token: BlockToken,
     pub(crate) pipeline: Arc<Pipeline>,
-    /// Counts the block as work under way.
+    /// Counts the block's bytes as in flight until dropped.
     _load: LoadGuard,
 }
 
@@ -73,9 +96,10 @@ pub(crate) struct LentBlock {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Avoided {
     pub(crate) datanodes: BTreeSet<DatanodeId>,
-    /// Whether a suspicion is too new to be a reason for fewer replicas.
+    /// Whether some datanode became unhealthy too recently to justify writing fewer replicas.
     keeps_width: bool,
-    /// Whether another one is such a reason. Narrow loans at hand then stay in use.
+    /// Whether some datanode has been unhealthy long enough to justify it. Cached loans with fewer
+    /// replicas then stay in use.
     has_lasting: bool,
 }
 
@@ -86,11 +110,11 @@ enum FetchPurpose {
     Any,
     /// Ids that avoid some datanodes, or are in a coded container.
     Avoiding,
-    /// Ids in another container than those at hand.
+    /// IDs in a container that none of the cached loans is in.
     Extra,
 }
 
-/// A loan that is being fetched, for all who wait for it.
+/// A fetch in progress, shared by all writers that wait for it.
 type LoanFetch = Shared<BoxFuture<'static, Result<(), Failure>>>;
 
 /// All loans of a gateway.
@@ -99,7 +123,7 @@ pub(crate) struct Loans {
     health: Arc<HealthMonitor>,
     /// Until when each datanode that lacked space is avoided.
     full: Mutex<BTreeMap<DatanodeId, Instant>>,
-    /// Bytes under way.
+    /// Bytes in flight per datanode.
     loads: DatanodeLoads,
     pools: Mutex<BTreeMap<Replication, LoanPool>>,
     avoid: Mutex<VecDeque<ContainerId>>,
@@ -109,7 +133,7 @@ pub(crate) struct Loans {
 struct LoanPool {
     loans: VecDeque<OpenLoan>,
     fetches: BTreeMap<FetchPurpose, LoanFetch>,
-    /// The last fetch for each purpose that brought nothing of use.
+    /// For each purpose, the last fetch that returned no usable loan.
     refusals: BTreeMap<FetchPurpose, Refusal>,
 }
 
@@ -130,7 +154,7 @@ struct OpenLoan {
     used_at: Instant,
     /// See [`Pipeline::redundancy`].
     redundancy: (bool, usize),
-    /// The bytes under way in this loan, and then on each of its datanodes.
+    /// Bytes in flight: first for this loan, then for each of its datanodes.
     loads: Arc<[LoadCounter]>,
 }
 
@@ -139,12 +163,12 @@ impl LoanPool {
         self.loans.iter().map(|open| open.loan.container).collect()
     }
 
-    /// Returns the place of the best loan for a block of `length` bytes, and whether its datanodes
+    /// Returns the index of the best loan for a block of `length` bytes, and whether its datanodes
     /// are busy.
     fn choose(&self, length: u64, avoided: &Avoided) -> Option<(usize, bool)> {
         let allowed = self.loans.iter().enumerate().filter(|(_, open)| open.avoids(avoided));
 
-        // Load is no reason for less redundancy.
+        // Never trade redundancy for lower load.
         let best = allowed.clone().map(|(_, open)| open.redundancy).max()?;
         let allowed = allowed.filter(|(_, open)| open.redundancy == best);
 
@@ -155,7 +179,8 @@ impl LoanPool {
         allowed.min_by_key(|(_, open)| open.load()).map(|(at, _)| (at, true))
     }
 
-    /// Whether OM may be asked. It is not asked again for a second after it had nothing of use.
+    /// Whether a loan may be requested. After an unsuccessful fetch, the same request waits a
+    /// second.
     fn may_fetch(&self, purpose: FetchPurpose, avoided: &Avoided) -> bool {
         let is_refused =
             |it: &Refusal| it.avoided == *avoided && it.ended_at.elapsed() < STALL_TIMEOUT;
@@ -173,8 +198,8 @@ impl OpenLoan {
         self.loan.count - self.used
     }
 
-    /// Returns the bytes under way on all its datanodes together, and those in this loan. The
-    /// latter tell the disks of one datanode apart.
+    /// Returns the total bytes in flight on its datanodes, and those of this loan alone. The second
+    /// number breaks ties between loans on the same datanodes.
     fn load(&self) -> (u64, u64) {
         let bytes = |counter: &LoadCounter| counter.load(Ordering::Relaxed);
         (self.loads[1..].iter().map(bytes).sum(), bytes(&self.loads[0]))
@@ -254,12 +279,12 @@ impl Loans {
     pub(crate) fn obstacle(&self, replication: Replication, avoided: &Avoided) -> Option<Failure> {
         let pools = self.pools.lock();
         let refusal = pools.get(&replication)?.refusals.get(&FetchPurpose::Avoiding)?;
-        // A suspect that recovers may have the space that the others lack.
+        // An unhealthy datanode that recovers may have the space that the others lack.
         let is_certain = |it: &Failure| it.status != Status::DiskFull || !avoided.keeps_width;
         refusal.obstacle.clone().filter(|it| refusal.avoided == *avoided && is_certain(it))
     }
 
-    /// Fetches extra loans for a long block until one at hand has idle datanodes, or there are no more.
+    /// For a large block, fetches extra loans until one has idle datanodes or OM has no more.
     pub(crate) async fn wait_for_idle(
         self: &Arc<Self>,
         replication: Replication,
@@ -278,7 +303,8 @@ impl Loans {
         }
     }
 
-    /// Gives up the loans of a container that refused a block, and asks OM to avoid the container.
+    /// Returns the loans of a container that rejected a block to OM, and avoids it in later
+    /// requests.
     pub(crate) fn leave(self: &Arc<Self>, container: ContainerId) {
         {
             let mut avoid = self.avoid.lock();
@@ -303,8 +329,8 @@ impl Loans {
         self.return_loans(left);
     }
 
-    /// Gives up all loans at hand if they are in several containers. A restart closes many
-    /// containers at once, and a writer could not try them all in turn.
+    /// Returns all cached loans to OM if they span several containers. A restart closes many
+    /// containers together, and a writer could not try them all one by one.
     pub(crate) fn return_all(self: &Arc<Self>, replication: Replication) {
         let mut pools = self.pools.lock();
         let pool = pools.entry(replication).or_default();
@@ -315,7 +341,7 @@ impl Loans {
         }
     }
 
-    /// Gives up the loans that have expired or lie idle. Returns how many.
+    /// Drops expired and idle loans, and returns their count.
     pub(crate) fn return_idle(&self) -> usize {
         let (session, now_ms, mut left) = (self.session.id(), clock::now_ms(), Vec::new());
         for pool in self.pools.lock().values_mut() {
@@ -365,7 +391,7 @@ impl Loans {
             }
         });
 
-        // A suspect must not be forgotten while a loan waits for it.
+        // Keep the health monitor tracking the datanodes of skipped loans.
         let resting = pool.loans.iter().filter(|open| !open.avoids(avoided));
         let members = resting.clone().flat_map(|open| &open.pipeline.members);
         members.for_each(|member| self.health.introduce(member));
@@ -433,7 +459,7 @@ impl Loans {
         fetch
     }
 
-    /// Fetches a loan. Returns whether it avoids what it should.
+    /// Fetches a loan. Returns false if its pipeline does not satisfy `avoided`.
     async fn fetch_one(
         self: &Arc<Self>,
         replication: Replication,
@@ -473,8 +499,8 @@ impl Loans {
         let (used, used_at) = (0, Instant::now());
         let open = OpenLoan { loan, pipeline, session, used, taken_ms, used_at, redundancy, loads };
 
-        // The container may have been given up while OM answered. But if OM lends it although it
-        // was asked to avoid it, there is no other.
+        // The container may have rejected a write while this call was in flight. But if OM chose a
+        // container that the request asked it to avoid, there is no alternative, so keep the loan.
         let container = open.loan.container;
         if !avoid.contains(&container) && self.avoid.lock().contains(&container) {
             self.return_loans(vec![open]);

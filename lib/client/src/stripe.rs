@@ -1,21 +1,47 @@
-//! Cuts a block into the pieces of an erasure code (docs/formats/container.md).
+//! The layout of an erasure-coded block (specified in docs/formats/container.md).
+//!
+//! With a k+m code, a block is split into k contiguous *data pieces*, and m *parity pieces* are
+//! computed from them. Any k pieces can reconstruct the block. A coded container has k+m *shards*
+//! on different disks, and each shard stores one piece of every block. The pieces are contiguous
+//! rather than interleaved, so a small range read usually touches one disk.
 //!
 //! ```text
-//!   block:              | piece 0 | piece 1 | .. | piece k-1 |    a k-th each, rounded up
-//!   parity:             | piece k | .. | piece k+m-1 |            as long as piece 0
+//!   an 8 MiB block with a 4+2 code, whose local ID modulo 6 is 2
 //!
-//!   what a shard stores:  | its piece | the block's chunk CRCs, 4 each | length 8 | digest 8 |
-//!                                     `------------------- descriptor ----------------------'
+//!   piece    |    0    |    1    |    2    |    3    |    4    |    5    |
+//!   content  | 0-2 MiB | 2-4 MiB | 4-6 MiB | 6-8 MiB | parity  | parity  |
+//!   shard    |    2    |    3    |    4    |    5    |    0    |    1    |
 //! ```
 //!
-//! Pieces are rounded up to whole chunks, so that they have the block's own CRCs. That would waste too
-//! much for a short block, so its pieces are rounded up to 64 bytes, except in legacy blocks.
+//! The assignment rotates with the block ID. Otherwise the parity shards would serve almost no
+//! reads.
 //!
-//! The last data pieces may be short or empty, and count as padded with zeros. A shard stores the
-//! descriptor even for an empty piece. So every shard lists every block, and any one of them is
-//! enough to check what is read from the others.
+//! # Piece size
 //!
-//! Not here: the arithmetic (`reed_solomon`), reading and writing (`block_reader`, `block_write`).
+//! A piece is a k-th of the block, rounded up to whole 64 KiB chunks, so that the block's chunk
+//! CRCs also apply to the pieces. The last data pieces may be short or empty, and count as padded
+//! with zeros. Parity pieces are as long as piece 0.
+//!
+//! This rounding is wasteful for small blocks: with 4+2, a 300 KiB block would have 128 KiB pieces
+//! and 256 KiB of parity. So the pieces of blocks under 4 MiB are rounded up to 64 bytes, which
+//! gives 75 KiB pieces and 150 KiB of parity. Blocks in containers that were opened before feature
+//! level 5 always use whole chunks, and are recognized by their IDs.
+//!
+//! # The descriptor
+//!
+//! A datanode's checksums cover only its own piece, so they cannot show that decoded bytes are
+//! right. Each piece is therefore followed by a *descriptor* of the whole block:
+//!
+//! ```text
+//!   | piece | the block's chunk CRCs, 4 bytes each | length, 8 bytes | digest, 8 bytes |
+//!           `------------------------------ descriptor --------------------------------'
+//! ```
+//!
+//! A reader verifies the descriptor against the digest in OM, and each chunk against the
+//! descriptor. A shard stores it even for an empty piece. So every shard lists every block, and any
+//! one shard is enough to verify what is read from the others.
+//!
+//! The arithmetic is in the `reed_solomon` crate.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -42,12 +68,12 @@ pub const fn descriptor_bytes(length: u64) -> u64 {
     4 * chunk_count(length) + DESCRIPTOR_END_BYTES
 }
 
-/// The sizes and places of one block's pieces.
+/// The sizes and positions of one block's pieces.
 #[derive(Debug, Clone, Copy)]
 pub struct Stripe {
-    /// The code.
+    /// The numbers of data and parity pieces.
     pub code: ErasureCode,
-    /// The block's local id.
+    /// The block's ID within its container. It determines the rotation and the rounding of pieces.
     pub local: LocalId,
     /// The block's length in bytes, at least 1.
     pub length: u64,
@@ -83,8 +109,8 @@ impl Stripe {
         self.piece_bytes(piece) + descriptor_bytes(self.length)
     }
 
-    /// Returns the piece that a shard holds. It depends on the block's id, so that all shards have
-    /// as much data to serve, and as much parity.
+    /// Returns the piece that a shard holds. The assignment rotates with the block ID, which
+    /// spreads data and parity evenly over the shards.
     pub fn piece_in(&self, shard: u8) -> u8 {
         let shards = u64::from(self.code.shards());
         ((u64::from(shard) + shards - self.local.0 % shards) % shards) as u8
@@ -108,8 +134,8 @@ impl Stripe {
         (0..self.code.shards()).map(|shard| with_descriptor(piece_in(shard), &descriptor)).collect()
     }
 
-    /// Returns the bytes `range` of some runs as runs of whole chunks. It turns a part of the block
-    /// into a piece, and consecutive pieces into chunks of the block.
+    /// Extracts the bytes `range` from `runs`, realigned so that chunks start at `range.start`. It
+    /// converts part of a block to a piece, and consecutive pieces back to chunks of the block.
     pub(crate) fn cut(&self, runs: &[ChunkRun], range: Range<u64>) -> Vec<ChunkRun> {
         if self.span().is_multiple_of(CHUNK_BYTES as u64) {
             return slice_runs(runs, range);
@@ -199,7 +225,7 @@ fn with_descriptor(mut runs: Vec<ChunkRun>, descriptor: &[u8]) -> Vec<ChunkRun> 
 pub struct Descriptor {
     /// The block's length in bytes.
     pub length: u64,
-    /// The digest that OM knows.
+    /// The digest over the block's ID, length and CRCs, as stored in OM.
     pub digest: BlockDigest,
     /// The CRC of each chunk, as the gateway computed it.
     pub crcs: Arc<[u32]>,

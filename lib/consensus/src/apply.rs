@@ -1,27 +1,38 @@
-//! The apply thread: turns committed entries into rows, answers their proposers, and makes the
-//! state durable.
+//! The apply thread: applies committed entries, replies to their proposers, and makes checkpoints.
 //!
-//! All waiting batches are merged and written to the memtable (see `store`). Their replies do not
-//! wait for redb, because the log is durable already. A **checkpoint** makes all batches durable,
-//! on this thread, so that the raft thread never waits for it. It is due after
-//! `checkpoint_interval`, when the log wants to recycle a segment, and after a number of rows. That
-//! number is adapted so that a checkpoint takes about 20 ms, or longer if checkpoints would
-//! otherwise take a large share of the time.
+//! A committed entry is already durable in the log, so syncing the state file before each reply
+//! would add latency and no safety. This thread merges all waiting batches, writes their rows to
+//! the memtable (see `store`), and replies immediately. After a crash, the log is replayed.
 //!
-//! A sole voter with a backup never gets past a damaged row, because the process ends
-//! for a rebuild (see `store`). Without one, the row fails the new commands that need it
-//! and no others. Replicas with peers stop instead and are replaced, because two replicas that
-//! answer differently are worse than a missing one.
+//! # Checkpoints
 //!
-//! Invariants:
-//! * A reply leaves after its batch is committed and the shared view has expired. So its receiver
-//!   can read the write.
-//! * An entry of the replay never fails for a damaged row, because it may have been acknowledged.
-//! * A command that failed for a damaged row is never replayed together with later ones that were
-//!   acknowledged. It might succeed then, and they might be refused.
-//! * The applied index, its term, the state hash and the rows change in one batch.
+//! A *checkpoint* makes all applied batches durable in the state file. That bounds the replay and
+//! lets the log recycle segments. It runs on this thread, so the raft thread never waits for it,
+//! but nothing is applied in the meantime. One is due after `checkpoint_interval`, after 64 MiB of
+//! commands, when the log has started a new segment, and after a certain number of rows. That
+//! number adapts so that a checkpoint takes about 20 ms, or longer if checkpoints would otherwise
+//! take more than an eighth of the time.
 //!
-//! Not here: durability of entries (see `driver`).
+//! # Corrupt rows
+//!
+//! A command may read a row whose checksum fails. What happens depends on where a good copy exists:
+//!
+//! * A replica with other voters is quarantined and replaced. Continuing would make it diverge from
+//!   its peers, which is worse than a missing replica.
+//! * A sole voter with a backup stops, and rebuilds its state file at the next start (see
+//!   `group::rebuild`).
+//! * A sole voter without a backup fails only the new commands that need the row.
+//!
+//! # Invariants
+//!
+//! * A reply is sent only after its batch's rows are visible in the memtable and the cached read
+//!   view has been dropped, so the proposer can read its own write.
+//! * A replayed entry never fails because of a corrupt row, since it may have been acknowledged.
+//!   The replay stops instead.
+//! * A command that failed on a corrupt row is checkpointed before any later command is
+//!   acknowledged. Otherwise a replay might apply it successfully, and cause those later commands
+//!   to be rejected.
+//! * The applied index, its term, the state hash and the rows change atomically.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -51,21 +62,20 @@ const SINGLE_ENTRIES_MAX: usize = 64;
 /// Bytes of log after which a checkpoint is due. They bound what a start has to replay.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 
-/// After a checkpoint that took longer than this, the next one comes sooner, so that the longest
-/// stays under 25 ms.
+/// If a checkpoint takes longer than this, the next one covers fewer rows. The goal is that none
+/// takes more than 25 ms.
 const CHECKPOINT_LONG_NS: u64 = 20_000_000;
 
-/// After a checkpoint shorter than this, the next one comes later: each rewrites branches and
-/// allocator state.
+/// If a checkpoint takes less than this, the next one covers more rows. Each has a fixed cost,
+/// because it rewrites branch pages and allocator state.
 const CHECKPOINT_SHORT_NS: u64 = 10_000_000;
 
-/// If checkpoints take more than one part in this many of the time, they come later, however long
-/// each one is. Pages that several batches change are written with every checkpoint, so on a slow
-/// disk only fewer checkpoints help.
+/// If checkpoints take more than 1/N of the time, they become less frequent, however long each
+/// takes. Every checkpoint rewrites the hot pages, so on a slow disk only fewer checkpoints help.
 const CHECKPOINT_SHARE: u64 = 8;
 
-/// The minimum that the rows between checkpoints are adapted to. On a slow disk even an empty
-/// checkpoint takes long.
+/// The lower limit for the adaptive number of rows per checkpoint. On a slow disk even an empty
+/// checkpoint is slow.
 const CHECKPOINT_ROWS_MIN: u64 = 4096;
 
 /// Committed entries with the replies that wait for them, both by ascending index.
@@ -76,7 +86,6 @@ pub(crate) struct CommittedBatch<R> {
     pub(crate) changes: Vec<(u64, Membership)>,
 }
 
-/// An input of the apply thread.
 pub(crate) enum ApplyInput<R> {
     Batch(CommittedBatch<R>),
     /// Rows from a snapshot replace those of the state.
@@ -94,7 +103,7 @@ pub(crate) struct Applier<M: StateMachine> {
     pub(crate) raft: WeakSender<DriverInput<M::Reply>>,
     pub(crate) shared: Arc<GroupShared>,
     pub(crate) schedule: CheckpointSchedule,
-    /// All replicas note their state hash at every index that is a multiple of this.
+    /// Every replica samples its state hash at each index that is a multiple of this.
     pub(crate) hash_sample_entries: u64,
     /// Entries up to this one may have been acknowledged before the start.
     pub(crate) replay_end: u64,
@@ -117,7 +126,7 @@ pub(crate) struct CheckpointSchedule {
 type ProposalResult<R> = Result<R, ProposeError>;
 
 impl<M: StateMachine> Applier<M> {
-    /// Processes all waiting inputs. Breaks after a stop, with everything durable.
+    /// Processes all waiting inputs. Returns `Break` after a stop, once everything is durable.
     pub(crate) fn step(&mut self, inputs: &mut Vec<ApplyInput<M::Reply>>) -> ControlFlow<()> {
         let _guard = AbortOnPanic;
         self.state.database().health().end_after_failed_read();
@@ -139,8 +148,8 @@ impl<M: StateMachine> Applier<M> {
                     merged.append(batch);
                 }
                 ApplyInput::Install(received) => {
-                    // The snapshot contains the entries before it, but their proposers may wait for
-                    // an answer.
+                    // The snapshot covers the earlier entries, but their proposers may still be
+                    // waiting for replies.
                     self.apply_batch(std::mem::replace(&mut merged, CommittedBatch::empty()));
                     self.install(*received);
                 }
@@ -167,8 +176,8 @@ impl<M: StateMachine> Applier<M> {
         ControlFlow::Continue(())
     }
 
-    /// Applies a batch in pieces. A piece ends when the memtable is full, and at the indices where
-    /// all replicas note their state hash.
+    /// Applies a batch in parts. A part ends when the memtable is full, or at an index where the
+    /// state hash is sampled.
     fn apply_batch(&mut self, batch: CommittedBatch<M::Reply>) {
         let CommittedBatch { entries, mut replies, changes } = batch;
         self.changes.extend(changes);
@@ -207,7 +216,7 @@ impl<M: StateMachine> Applier<M> {
         let outcomes = match self.transact(entries) {
             Ok(outcomes) => outcomes,
             Err(StoreError::Corrupt { .. }) if self.is_sole_voter() => self.apply_singly(entries),
-            // A replay would meet the corrupt row again, and the other replicas have it.
+            // A replay would hit the corrupt row again, and the other replicas have a good copy.
             Err(error @ StoreError::Corrupt { .. }) if self.progress.roles.voters.len() > 1 => {
                 self.shared.quarantine(&format!("cannot apply an entry: {error}"));
             }
@@ -221,7 +230,7 @@ impl<M: StateMachine> Applier<M> {
             self.checkpoint();
         }
         if self.progress.level != level {
-            // From now on an older program refuses the file, before it changes anything.
+            // From now on an older version rejects the file before it changes anything.
             self.checkpoint();
             let (group, level) = (&self.shared.name, self.progress.level.0);
             tracing::debug!(group, level, "raised the feature level");
@@ -245,8 +254,8 @@ impl<M: StateMachine> Applier<M> {
                 break;
             }
 
-            // The entry that raft logs at the start of a term is not a command, nor is a change of
-            // membership or of the level, nor the id of a leader.
+            // Skip the entries that are not commands: a leader ID, the empty entry that starts a
+            // term, a membership change, and a new feature level.
             if history::apply(&mut batch, M::HISTORY, &mut position, entry)?
                 || entry.data.is_empty()
                 || entry.get_entry_type() != EntryType::EntryNormal
@@ -325,7 +334,8 @@ impl<M: StateMachine> Applier<M> {
     /// Fails a command that needs a corrupt row. Ends the process if the command may have been
     /// acknowledged.
     fn corrupt(&self, entry: &RaftEntry, table: &'static str, row_key: Vec<u8>) -> ProposeError {
-        // If all checksums fit, the machine refused the row, and did so the first time too.
+        // If no checksum failed, the state machine itself rejected the row, and it did so when the
+        // entry was first applied too.
         let index = entry.index;
         if index <= self.replay_end && self.state.database().health().has_damaged_rows() {
             self.block_replay(entry, table);
@@ -434,7 +444,7 @@ impl<M: StateMachine> Applier<M> {
         self.shared.metrics.applied_index.set(applied_index as f64);
         self.shared.metrics.checkpoint_index.set(applied_index as f64);
 
-        // This comes last, because the raft thread then continues.
+        // This comes last, because it lets the raft thread continue.
         self.shared.installed_index.store(applied_index, Ordering::Release);
         self.wake_raft();
     }
@@ -484,7 +494,7 @@ fn advance(
 
     while changes.front().is_some_and(|(index, _)| *index <= last.index) {
         let (index, membership) = changes.pop_front().expect("looked at above");
-        // A rebuild cannot pass a change of membership.
+        // A rebuild cannot replay a membership change, so the backup needs a newer snapshot.
         let is_alone = membership.is_alone(shared.raft_id);
         shared.protection.require_snapshot(if is_alone { index } else { 0 });
         progress.roles = roles_of(membership.conf_state);
@@ -544,8 +554,8 @@ impl CheckpointSchedule {
             || self.since_ns.is_some_and(|since| now_ns >= since + self.interval_ns)
     }
 
-    /// Starts the next round. Its length depends on how long the checkpoint took that began at
-    /// `started_ns`.
+    /// Adapts the number of rows per checkpoint to the duration of the one that just finished, and
+    /// restarts the counters.
     fn adapt(&mut self, took_ns: u64, started_ns: u64) {
         let worked_ns = self.since_ns.map_or(0, |since| started_ns.saturating_sub(since));
         let came_by_rows = self.rows >= self.rows_due;
@@ -554,8 +564,8 @@ impl CheckpointSchedule {
         if came_by_rows && share(CHECKPOINT_SHARE) {
             self.rows_due = self.rows_due.saturating_mul(2).min(CHECKPOINT_ROWS_MAX);
         } else if took_ns > CHECKPOINT_LONG_NS && !share(2 * CHECKPOINT_SHARE) {
-            // In proportion, because most of a long one is writing pages, but at most by half: one
-            // sync may be slow.
+            // Shrink in proportion, because a long checkpoint mostly writes pages. Shrink by at
+            // most half, because the cause may be a single slow sync.
             let shorter = (self.rows_due as u128 * u128::from(CHECKPOINT_LONG_NS)
                 / u128::from(took_ns)) as u64;
             self.rows_due = shorter.max(self.rows_due / 2).max(self.rows_min);
@@ -566,7 +576,7 @@ impl CheckpointSchedule {
         self.restart();
     }
 
-    /// Starts to count anew, because everything is durable.
+    /// Resets the counters once everything is durable.
     fn restart(&mut self) {
         self.rows = 0;
         self.log_bytes = 0;

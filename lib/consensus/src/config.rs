@@ -1,6 +1,4 @@
-//! How a group is opened: its settings, and which of them contradict one another.
-//!
-//! Not here: opening (see `group::open`).
+//! The settings of a group, with their defaults and validation.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,64 +23,66 @@ const _: () = assert!(SMALL_SEGMENT_BYTES == 4 * COMMAND_BYTES_MAX as u64);
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
-/// How a group is opened.
+/// The settings with which a replica of a group is opened.
 #[derive(Clone)]
 pub struct GroupConfig {
     /// `om` or `scm`: names threads, metrics and log lines.
     pub name: String,
     /// The group's directory.
     pub disk: Arc<dyn DiskIo>,
-    /// The cluster. A directory of another one is refused.
+    /// The ID of the cluster. Opening a directory of another cluster fails.
     pub cluster_id: Uuid,
     /// This replica's raft id, 1 for the sole voter. Never 0.
     pub raft_id: u64,
-    /// Size up to which log segments grow, 16 KiB to 1 GiB. At least two exist, filled with zeros.
-    /// Default 64 MiB.
+    /// Size in bytes up to which log segments grow: 16 KiB to 1 GiB, a multiple of 4 KiB. At least
+    /// two segment files are preallocated. Default 64 MiB.
     pub log_segment_bytes: u64,
-    /// Size of the first two segments, unless `log_segment_bytes` is less. Default 4 MiB, the
-    /// smallest size that takes the longest command.
+    /// Size in bytes of the first two segments, unless `log_segment_bytes` is less. Default 4 MiB,
+    /// the smallest size that allows the largest command.
     pub log_first_segment_bytes: u64,
     /// Memory that redb may use for reads and unwritten pages. Default 32 MiB.
     pub cache_bytes: usize,
-    /// The limit for commands under way. More are [`Overloaded`](crate::ProposeError::Overloaded).
-    /// Default 4,096.
+    /// The maximum number of commands in flight. Further ones fail with
+    /// [`Overloaded`](crate::ProposeError::Overloaded). Default 4,096.
     pub proposals_max: usize,
     /// The maximum size of a command: up to a quarter of the first segment and
     /// [`COMMAND_BYTES_MAX`], which is the default.
     pub command_bytes_max: usize,
-    /// The maximum time between checkpoints while commands come. It bounds the replay at a start.
-    /// Default 5 s.
+    /// The maximum time that an applied command waits for a checkpoint. It bounds the replay at
+    /// startup. Default 5 s.
     pub checkpoint_interval: Duration,
     /// Rows between the first checkpoints, later adapted so that a checkpoint takes about 20 ms.
     /// Default 16,384.
     pub checkpoint_rows: u64,
-    /// With less free space than this, only commands that free space pass. Default 64 MiB.
+    /// With fewer free bytes than this, only commands that free space are accepted. Default 64 MiB.
     pub disk_free_min_bytes: u64,
-    /// Space kept in a file for commands that free space, once nothing else is left. It should be
-    /// at least `cache_bytes`, because that much may be unwritten. Default 32 MiB.
+    /// Size of the reserve file, which is released for commands that free space when the disk is
+    /// full. It should be at least `cache_bytes`, because that much may be unwritten. Default
+    /// 32 MiB.
     pub reserve_bytes: u64,
-    /// This replica's incarnation: drawn when its directory is made, the same at every start.
+    /// A random ID that is generated with this replica's directory and stays the same across
+    /// restarts.
     pub incarnation: Uuid,
-    /// This replica as others see it. If absent, the entry in `voters` with its raft id. Else no
-    /// peer can reach it.
+    /// This replica's identity and address. Defaults to the entry of `voters` with its raft id.
+    /// Without either, no peer can reach it.
     pub member: Option<Member>,
-    /// The first voters of a group whose directories are fresh, this replica among them. If empty,
-    /// it is the only one.
+    /// The initial voters of a new group, including this replica. If empty, it is the only one.
     pub voters: Vec<Member>,
-    /// A fresh directory waits to be added to an existing group.
+    /// Whether a new replica waits to be added to an existing group instead of founding one.
     pub join: bool,
-    /// All voters stop together, so a leader that stops hands over to none of them.
+    /// Whether all voters stop together, so that a stopping leader does not transfer leadership.
     pub stops_with_peers: bool,
     /// The network to its peers. `None` if there are none.
     pub transport: Option<Arc<dyn PeerTransport>>,
-    /// The length of a tick: a heartbeat every tick (in batches if the group is idle), an election
-    /// after ten to twenty. If it is zero, time passes only by [`Group::tick`](crate::Group::tick).
-    /// Default 100 ms.
+    /// The length of a tick. A leader sends a heartbeat every tick (in batches if the group is
+    /// idle), and the election timeout is 10 to 20 ticks. If zero, time advances only through
+    /// [`Group::tick`](crate::Group::tick). Default 100 ms.
     pub tick: Duration,
-    /// The number of entries between two comparisons of the replicas' state. The same everywhere.
-    /// Default 10,000.
+    /// The number of entries between two comparisons of the replicas' state hashes. It must be the
+    /// same on all replicas. Default 10,000.
     pub state_hash_entries: u64,
-    /// The committed positions that this replica's node knows of. `None` if it keeps no stamps.
+    /// The entries that this replica's node knows to be committed, for rollback detection. `None`
+    /// if the node keeps no stamps.
     pub stamps: Option<Arc<KnownStamps>>,
     /// The automatic backup from which a replica without peers rebuilds its state, if there is one.
     pub backup: Option<Arc<dyn DiskIo>>,
@@ -94,7 +94,7 @@ pub struct GroupConfig {
     pub first_level: FeatureLevel,
     /// The time from one scrub of the replica's files to the next. Default 7 days.
     pub scrub_interval: Duration,
-    /// The registry in which the worker runs that scrubs the state.
+    /// The registry for the worker that scrubs the state file.
     pub workers: Arc<Workers>,
     /// The name of that worker.
     pub worker_name: &'static str,
@@ -223,8 +223,8 @@ impl GroupConfig {
         self.log_first_segment_bytes.min(self.log_segment_bytes)
     }
 
-    /// Returns the maximum size of a command, which must fit into a segment beside what is kept
-    /// there.
+    /// Returns the maximum size of a command, which must fit into a segment beside the log's
+    /// reserves.
     pub(crate) fn command_bytes_max(&self) -> usize {
         self.command_bytes_max.min(COMMAND_BYTES_MAX).min(self.first_segment_bytes() as usize / 4)
     }

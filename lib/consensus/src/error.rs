@@ -1,7 +1,7 @@
-//! The crate's errors, sorted by who must act: the operator (opening), the caller (proposing,
-//! reading). Errors of rows and snapshots are in the `store` crate.
+//! The errors of opening a group, proposing, reading, changing membership and recovering.
 //!
-//! A rejection of a command is not here: it is part of the state machine's reply.
+//! Errors of rows and snapshots are in the `store` crate. A command that the state machine rejects
+//! is not an error here: the rejection is part of its reply.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ pub enum LogError {
         /// What was found, and where.
         what: String,
     },
-    /// The log was written by another version of the program.
+    /// The log has a format that this version does not support.
     #[error("the log in {} has format {found}, but this version supports {known}: use the version \
          that wrote it", dir.display())]
     Format {
@@ -31,7 +31,7 @@ pub enum LogError {
         dir: PathBuf,
         /// The version found.
         found: u32,
-        /// The version this program writes.
+        /// The format that this version writes.
         known: u32,
     },
     /// The log belongs to another cluster or replica.
@@ -89,7 +89,7 @@ pub enum OpenError {
         /// Cluster and replica that were to be opened.
         expected: String,
     },
-    /// The replica was found to be wrong, and this was noted.
+    /// The replica was quarantined, because its rows are corrupt or diverged from its peers'.
     #[error(
         "{} holds replica {raft_id}, which was found to be wrong: {why}. It would return wrong \
          rows, so it is not opened again. {ADVICE}",
@@ -103,7 +103,7 @@ pub enum OpenError {
         /// What was found.
         why: String,
     },
-    /// A file was written by another version of the program.
+    /// A file has a format that this version does not support.
     #[error(
         "{} has format {found}, but this version supports {known}: use the version that wrote it",
         path.display()
@@ -113,10 +113,10 @@ pub enum OpenError {
         path: PathBuf,
         /// The version found.
         found: u32,
-        /// The version this program writes.
+        /// The format that this version writes.
         known: u32,
     },
-    /// The state has rows, or the log has unapplied commands, from before the baseline.
+    /// The state has rows, or the log has unapplied commands, from a version before 0.4.0.
     #[error(
         "{} was written by a version before 0.4.0, which this version cannot read. No data was \
          changed. {UPGRADE_ADVICE}",
@@ -126,7 +126,7 @@ pub enum OpenError {
         /// The replica's directory.
         dir: PathBuf,
     },
-    /// The state has tables that this program does not know.
+    /// The state has tables that this version does not know.
     #[error(
         "{} has tables {found:?}, and this version does not know all of them: use the version \
          that wrote it",
@@ -187,7 +187,7 @@ pub enum OpenError {
         /// The group's directory.
         dir: PathBuf,
     },
-    /// The state machine could not take over its recovered rows.
+    /// The state machine could not load its rows.
     #[error("the state in {} cannot be loaded", dir.display())]
     Recover {
         /// The group's directory.
@@ -235,7 +235,7 @@ impl OpenError {
         )
     }
 
-    /// Turns a failure of the state file during the recovery into an error that says what to do.
+    /// Converts a failure of the state file during startup into an error with advice.
     pub(crate) fn of_recovery(dir: PathBuf, source: StoreError) -> Self {
         if source.is_full() {
             return OpenError::Full { dir };
@@ -292,26 +292,26 @@ pub enum ProposeError {
         /// The raft id of the leader, where known.
         hint: Option<u64>,
     },
-    /// Too many commands are under way; this one was not taken. Try again later.
+    /// Too many commands are in flight. This one was not logged, and can be retried later.
     #[error("too many commands are in progress")]
     Overloaded,
-    /// Leadership is about to go to another replica; the command was not taken. Try again in a
-    /// moment.
+    /// A leadership transfer is in progress or imminent. The command was not logged, and can be
+    /// retried shortly.
     #[error("leadership is being transferred")]
     Yielding,
-    /// The command is longer than the group takes.
+    /// The command exceeds the group's size limit.
     #[error("a command of {size} bytes is over the limit of {size_max}")]
     TooLarge {
-        /// The command's length.
+        /// The size of the command in bytes.
         size: usize,
-        /// The longest allowed.
+        /// The limit in bytes.
         size_max: usize,
     },
     /// The group stopped or lost its leader before the outcome was known. The command may or may
     /// not be applied.
     #[error("the outcome of the command is unknown")]
     Unknown,
-    /// The command must read a row that is corrupt; it left no trace.
+    /// The command needs a corrupt row, and had no effect.
     #[error("row {} of table {table} is corrupt", hex_of(row_key))]
     Corrupt {
         /// The table's name.
@@ -319,18 +319,19 @@ pub enum ProposeError {
         /// The row's key.
         row_key: Vec<u8>,
     },
-    /// The disk is (nearly) full; the command was not taken. Commands that free space may still
-    /// pass.
+    /// The disk is full or nearly full, and the command was not logged. Commands that free space
+    /// may still be accepted.
     #[error("the disk is full")]
     Full,
     /// The log needs a new segment, which cannot be created although the disk is not full. The
-    /// command was not taken. Try again: the error may be transient, or another replica will lead.
+    /// command was not logged. Retry: the error may be transient, or another replica will lead.
     #[error("the leader cannot create a Raft log segment (see the server's log)")]
     LogFaulted,
-    /// This program does not support the feature level; nothing was logged.
+    /// This version does not support the feature level; nothing was logged.
     #[error("the leader's version does not support feature level {0}")]
     UnknownLevel(FeatureLevel),
-    /// A disk knows of entries that the group lacks; nothing was logged.
+    /// The metadata was rolled back: a disk's stamp refers to an entry that the group lacks.
+    /// Nothing was logged.
     #[error("{CONFLICT}")]
     Conflict,
 }
@@ -350,7 +351,7 @@ pub enum ReadError {
     /// No quorum confirmed in time that this replica still leads. Try again.
     #[error("no quorum confirmed leadership in time")]
     TimedOut,
-    /// A disk knows of entries that the group lacks.
+    /// The metadata was rolled back: a disk's stamp refers to an entry that the group lacks.
     #[error("{CONFLICT}")]
     Conflict,
     /// The state file failed.
@@ -368,10 +369,10 @@ pub enum ChangeError {
         /// The raft id of the leader, where known.
         hint: Option<u64>,
     },
-    /// It would do harm, or makes no sense; nothing changed. Says what to do.
+    /// The request is unsafe, invalid or not possible now. The text says what to do.
     #[error("{0}")]
     Refused(String),
-    /// Leadership was lost on the way, or time ran out. The list of members shows the outcome.
+    /// Leadership was lost or the request timed out. The list of members shows the outcome.
     #[error("the outcome of the change is unknown")]
     Unknown,
 }

@@ -1,15 +1,58 @@
-//! A group's history: which leaders have logged which entries, and which eras were superseded.
+//! Rollback detection: decides whether an entry is part of a group's history.
 //!
-//! Each leader first logs a random id. The *position* of an entry is its index with that id. The
-//! newest position is part of the progress, and the history table has the earlier ones:
+//! # The problem
+//!
+//! Raft assumes that a replica never forgets what it has synced. Restoring a VM snapshot or an old
+//! copy of a directory breaks that assumption. If a quorum is rolled back, the group runs normally
+//! but has forgotten recent objects. Their blocks look like garbage, and would be deleted.
+//!
+//! Remembering the last term and index elsewhere does not help, because both are reused:
+//!
+//! ```text
+//!  term 5, leader A: ..1000 --+-- term 6, leader B: 1001..1500    lost in the rollback
+//!                             |
+//!        VM snapshot taken    +-- term 6, leader C: 1001..1600    written after it
+//! ```
+//!
+//! The restored group has an entry 1500 of term 6 too, but it is a different entry.
+//!
+//! # Positions, stamps and the history
+//!
+//! After its election, each leader logs a random *leader ID*. A *position* identifies an entry by
+//! its index and the ID of the leader that logged it. The IDs are not reused after a rollback, so
+//! (B, 1500) and (C, 1500) differ. A *stamp* is a committed position that a node has recorded
+//! outside the group, for example on a data disk.
+//!
+//! The *history* is the set of all applied positions. One number per leader describes it: the index
+//! of that leader's last entry. The newest position is stored with the applied index, and the
+//! history table has the earlier leaders. In the example, the history is A up to 1000 and C up to
+//! 1600. A disk with the stamp (B, 1500) proves that committed entries were lost.
+//!
+//! # Eras
+//!
+//! A recovery (see `recovery`) accepts such a loss deliberately, so old stamps must stop raising
+//! the alarm. It starts a new *era* and marks the earlier eras as superseded, each with the highest
+//! index that was known at the time. If the recovery above saw the stamp (B, 1500), `judge` says:
+//!
+//! | stamp | judgement | meaning |
+//! | --- | --- | --- |
+//! | (A, 900) | `Contained` | the entry is in the history |
+//! | (B, 1400) | `Superseded` | it is lost, and the recovery reported that |
+//! | (B, 1700) | `Late` | more was lost than the recovery reported |
+//! | of an era that was not superseded | `Foreign`, unless contained | an unhandled rollback |
+//!
+//! The history table has two kinds of rows:
 //!
 //! ```text
 //!  'l' | leader id u64  ->  the index of the last entry of that leader, u64
-//!  'e' | era id u64     ->  the highest index that was known when a recovery superseded the era, u64
+//!  'e' | era id u64     ->  the highest index known when a recovery superseded the era, u64
 //! ```
 //!
-//! Not here: what follows from a position that is not in the history (see `driver::stamps`,
-//! `group::serve`).
+//! A stamp refers only to a committed entry, so a crash never causes a false alarm. A rollback goes
+//! undetected if no surviving stamp is newer than the restored state.
+//!
+//! `driver::stamps` keeps a rolled-back replica from leading, and `group::serve` stops a group that
+//! was rolled back as a whole.
 
 pub(crate) use crate::entry::leader_id::{encode, leader_of};
 use raft::eraftpb::Entry;
@@ -20,9 +63,9 @@ use wire::cluster::recovery::{Era, Position};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Judgement {
     Contained,
-    /// A recovery has given it up, and the operator was told so.
+    /// A recovery discarded it, and reported that to the operator.
     Superseded,
-    /// A recovery has given it up without knowing of it.
+    /// A recovery superseded its era without knowing that the era had reached this index.
     Late,
     Foreign,
 }
@@ -73,7 +116,7 @@ pub(crate) fn apply(
     Ok(leader.is_some())
 }
 
-/// Ends the history at `last`, and supersedes its era and those of `known`.
+/// Ends the history at `last`, and marks its era and the eras of `known` as superseded.
 pub(crate) fn supersede(
     batch: &mut WriteBatch<'_>,
     table: Table,
@@ -91,7 +134,7 @@ pub(crate) fn supersede(
     Ok(())
 }
 
-/// Judges a position by the history that ends at `newest`. `row` returns the index in a row of its
+/// Compares `shown` with the history that ends at `newest`. `row` looks up a key of the history
 /// table.
 pub(crate) fn judge<E>(
     newest: Position,

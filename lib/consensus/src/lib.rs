@@ -1,40 +1,46 @@
-//! Replicates a state machine with raft-rs: segmented log, replay, backups and recovery.
+//! Replicates a state machine with raft-rs, and provides its log, backups and disaster recovery.
+//!
+//! OM and SCM each implement `StateMachine` and open a `Group`, the handle to one replica of a Raft
+//! group. Commands are opaque bytes here. Each replica runs two threads:
 //!
 //! ```text
 //!  propose --> inbox --> raft thread --> committed batches --> apply thread --> reply
-//!                        one append and fdatasync per batch    one redb transaction per batch,
-//!                        (driver, log)                         a durable checkpoint now and then
+//!                        one append and fdatasync per batch    writes rows to the memtable,
+//!                        (driver, log)                         checkpoints them periodically
 //!                                                              (apply, store)
 //! ```
 //!
-//! The rows, the state file and snapshots are in the `store` crate. Each module below imports only
-//! modules that are listed after it.
+//! A command is acknowledged once it is durable in the log of a quorum and applied on the leader.
+//! The *state file*, a redb database with the state machine's rows, is made durable only at
+//! *checkpoints*. At startup, a replica replays the log from the last checkpoint. The rows, the
+//! state file and the snapshot format are in the `store` crate.
+//!
+//! A group with one member, a *sole voter*, runs the same code. It has no peer to restore its state
+//! from, so it relies on an *automatic backup*: a snapshot plus the entries committed since.
+//!
+//! Each module below imports only modules that are listed after it.
 //!
 //! | module | responsibility |
 //! | --- | --- |
 //! | `group` | the handle: open, propose, read, receive packets and snapshots, scrub, shut down |
-//! | `recovery` | restarts a group as one voter from the states, logs and backups that are left |
+//! | `recovery` | restarts a group as one voter from the surviving states, logs and backups |
 //! | `driver` | the raft thread: batches proposals, processes each Ready, changes membership |
 //! | `apply` | the apply thread: write batches, replies, checkpoints |
 //! | `shared` | the raft thread's inputs, and state that the threads and the handles share |
-//! | `backup` | a snapshot in a file; automatic backups, which also follow the log |
+//! | `backup` | the backup file format, and automatic backups |
 //! | `replica` | the directory: lock, identity file, atomic creation, quarantine |
 //! | `leadership` | confirms the leader for reads; runs tasks only while this replica leads |
-//! | `replica_config`, `config` | how a group is opened |
+//! | `replica_config`, `config` | the settings of a group |
 //! | `members` | who belongs to the group |
 //! | `log` | the Raft log on disk, and raft-rs's view of it |
-//! | `history`, `stamps` | which leader logged an entry; the entries that a node knows to be committed |
-//! | `protocol`, `peer` | packets and the fencing of their senders; the transport |
-//! | `recorded`, `machine` | a recorder of applied logs; what a service provides: tables and `apply` |
+//! | `history`, `stamps` | rollback detection: the history, and the entries it must contain |
+//! | `protocol` | packets between replicas, and the fencing of their senders |
+//! | `recorded`, `machine` | recorded logs for tests; the trait that a service implements |
 //! | `entry` | log entries that the state machine does not see |
 //! | `status`, `metrics`, `error` | what a group reports |
 //!
-//! A command is acknowledged when it is durable in the log and applied. The state on disk may lag
-//! behind, so a start replays the log from the last checkpoint. Commands are opaque bytes here.
-//!
-//! A replica that is behind the log's beginning gets a snapshot: all rows at one index, as a
-//! stream. The stream becomes a new state file, which replaces the replica's (`driver::snapshots`,
-//! `group::incoming`, `driver::install`).
+//! Start with `driver` for the write path, `leadership` for reads, `log::segmented` for crash
+//! recovery, `driver::snapshots` for lagging replicas, and `history` for rollback detection.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests use the real machine"))]
 

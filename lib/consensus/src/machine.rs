@@ -1,4 +1,4 @@
-//! What a service provides to be replicated: its tables and its `apply`.
+//! The `StateMachine` trait, which a service implements to be replicated.
 
 use store::{ReadView, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
@@ -7,7 +7,7 @@ use wire::cluster::upgrade::FeatureLevel;
 /// One committed command.
 #[derive(Debug, Clone, Copy)]
 pub struct Entry<'a> {
-    /// Its place in the log: unique and ascending, with gaps where raft logs entries of its own.
+    /// Its log index: unique and ascending, with gaps for the entries that are not commands.
     pub index: u64,
     /// The term in which it was logged.
     pub term: u64,
@@ -21,18 +21,21 @@ pub struct Entry<'a> {
 /// The key and the value of a row that a recovery must not lose, such as an encryption key.
 pub type PreservedRow = (Vec<u8>, Vec<u8>);
 
-/// How a recovered group begins its new era.
+/// The parameters with which a recovered group starts its new era.
 #[derive(Debug, Clone, Default)]
 pub struct Restoration {
-    /// The time.
+    /// The wall-clock time of the recovery.
     pub now_ms: UnixMs,
-    /// A number above all that earlier eras may have given. It is the time, unless that is behind.
+    /// A number above every ID that earlier eras may have issued. It is the time in milliseconds,
+    /// unless the clock is behind.
     pub floor: u64,
-    /// Whether clients are admitted at once.
+    /// Whether clients are admitted immediately.
     pub is_open: bool,
-    /// Whether nothing was lost. The store then stays as closed and unconfirmed as it was.
+    /// Whether the recovery lost nothing. If the store was closed or awaited confirmation before,
+    /// it still does.
     pub is_confirmed: bool,
-    /// The OM groups that the stamps name, which the rows may not know. Bit N stands for group N.
+    /// The OM groups that appear in the stamps, which the rows may not know. Bit N stands for group
+    /// N.
     pub om_groups: u32,
     /// The preserved rows of all sources, including those that are not recovered. Rows of states
     /// come before those of log entries.
@@ -54,12 +57,13 @@ pub struct CommandSummary {
 
 /// The deterministic core of a replicated service.
 ///
-/// Pure: the same rows and the same commands give the same rows and the same replies on every
-/// replica and at every replay. No clock, no randomness, no configuration that may differ between
-/// replicas, no iteration over hash maps.
+/// The same rows and commands must give the same rows and replies on every replica and in every
+/// replay. So an implementation must not use a clock, randomness, configuration that may differ
+/// between replicas, or the iteration order of a hash map.
 ///
-/// A fault must leave nothing half done. So `apply` **reads before it writes**: when it returns an
-/// error, the rows that it wrote are rolled back, but its own fields are not.
+/// When `apply` returns an error, the rows that it wrote are rolled back, but its own fields are
+/// not. `apply` must therefore **read before it writes**, so that a failed read leaves nothing half
+/// done.
 pub trait StateMachine: Send + 'static {
     /// What a proposer gets back: the outcome or a rejection.
     type Reply: Send + 'static;
@@ -68,36 +72,37 @@ pub trait StateMachine: Send + 'static {
     /// at open.
     const TABLES: &'static [Table];
 
-    /// The one of them in which consensus keeps the ids of leaders. Without it, the group has no
-    /// positions, and nothing notices that it went back in time.
+    /// The table of `TABLES` in which this crate stores the history of leaders. Without it, leaders
+    /// log no IDs and a rollback is not detected.
     const HISTORY: Option<Table> = None;
 
     /// Applies one command. A rejection is part of the reply.
     ///
     /// # Errors
-    /// A fault. A [`StoreError::Corrupt`] under a sole voter fails this command only; everything
-    /// else stops the replica. A sole voter with a backup never sees a damaged row.
+    /// If a row cannot be read or written. On a sole voter, [`StoreError::Corrupt`] fails only this
+    /// command. Any other failure stops the replica. A sole voter with a backup never sees a
+    /// corrupt row.
     fn apply(
         &mut self,
         batch: &mut WriteBatch<'_>,
         entry: Entry<'_>,
     ) -> Result<Self::Reply, StoreError>;
 
-    /// Called once after the last command of a batch, before its transaction commits, for counters
-    /// that are written once per batch. Replicas form different batches of the same commands, so
-    /// batches must not show in the rows.
+    /// Called after the last command of a batch, before the batch commits. Use it for counters that
+    /// are written once per batch. Replicas batch the same commands differently, so the rows must
+    /// not depend on batch boundaries.
     ///
     /// # Errors
-    /// As [`StateMachine::apply`]. The batch is then rolled back and its commands are applied one
-    /// by one.
+    /// As [`StateMachine::apply`]. After a corrupt row on a sole voter, the batch is rolled back
+    /// and its commands are applied one by one.
     fn finish_batch(&mut self, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
         let _ = batch;
         Ok(())
     }
 
-    /// Called once with the rows that begin a new era, before the replica starts. Callers may
-    /// remember rows that were lost. So counts by which they tell rows apart must become higher than
-    /// they ever were.
+    /// Called once on the recovered rows during a disaster recovery, before the replica runs.
+    /// Clients may still remember rows that were lost, so counters that identify rows must be
+    /// raised above any value that they ever had.
     ///
     /// # Errors
     /// If the rows cannot be read or written. The group is then not recovered.
@@ -106,12 +111,12 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Describes the data of an entry for the report of a recovery. It may be no command.
+    /// Describes the data of an entry for the report of a recovery. The data may not be a command.
     fn describe(_command: &[u8]) -> CommandSummary {
         CommandSummary::default()
     }
 
-    /// Returns a name by which the report of a recovery must mention a row, if it must.
+    /// Returns a name for the row if the report of a recovery must list it.
     fn notable_row(_table: &str, _row_key: &[u8], _value: &[u8]) -> Option<String> {
         None
     }

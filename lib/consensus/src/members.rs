@@ -1,13 +1,15 @@
-//! Who belongs to a group: raft's configuration with the members' addresses and incarnations.
+//! The members of a group: Raft's configuration, plus each member's address and incarnation.
 //!
-//! The log entry of a change contains all members before it, beside the one that it is about. So a
-//! replica that joins by reading the log from its beginning learns the first voters, which no other
-//! entry names. All replicas have the same list at the same index.
+//! An *incarnation* is a random ID of a replica's directory. It distinguishes a member from a wiped
+//! replica with the same raft id, which would have forgotten its votes.
 //!
-//! Invariants:
-//! * A raft id that was once a member's is never used again.
+//! The initial voters appear in no log entry, so a replica that joins by replaying the log would
+//! never learn of them. Each membership change therefore carries the complete list of members
+//! before the change. All replicas have the same list at the same index.
 //!
-//! Not here: when a change is allowed (see `driver::membership`).
+//! Invariant: the raft id of a former member is never reused.
+//!
+//! `driver::membership` decides whether a change is allowed.
 
 use std::collections::BTreeMap;
 
@@ -79,8 +81,8 @@ impl Membership {
             && conf_state.learners.is_empty()
     }
 
-    /// Checks that messages from this replica may be accepted. An unknown one may have been added
-    /// by entries that are still on their way.
+    /// Checks whether messages from this replica may be accepted. An unknown replica passes,
+    /// because the entry that added it may not have arrived yet.
     pub(crate) fn admits(&self, raft_id: u64, incarnation: Uuid) -> Result<(), &'static str> {
         match self.members.get(&raft_id) {
             Some(member) if member.incarnation != incarnation => {
@@ -126,7 +128,7 @@ impl Membership {
 
         match node.apply_conf_change(change) {
             Ok(conf_state) => self.conf_state = conf_state,
-            // Every replica refuses it for the same reason.
+            // Every replica rejects it for the same reason.
             Err(error) => tracing::warn!(%error, "a membership change has no effect"),
         }
 
@@ -172,8 +174,8 @@ impl VoterSets {
     }
 }
 
-/// Takes over a configuration that no entry contains, one by one. Raft cannot make it in a joint
-/// change.
+/// Installs the initial configuration, which no entry created. Members are added one at a time,
+/// because raft-rs cannot start from an empty configuration with a joint change.
 fn adopt(node: &mut RawNode<LogStore>, context: &ChangeContext) {
     let voters = context.voters.iter().map(|id| (*id, ConfChangeType::AddNode));
     let learners = context.learners.iter().map(|id| (*id, ConfChangeType::AddLearnerNode));

@@ -22,14 +22,13 @@ pub(crate) struct GroupMetrics {
     pub(crate) applied_index: Gauge,
     /// The last entry that is applied durably.
     pub(crate) checkpoint_index: Gauge,
-    /// Commands that were not taken because too many were under way.
+    /// Commands rejected because too many were in flight.
     pub(crate) proposals_overloaded: Counter,
-    /// Commands that were not taken because the disk is full.
+    /// Commands rejected because the disk is full.
     pub(crate) proposals_full: Counter,
     /// Commands that failed because they had to read a corrupt row.
     pub(crate) corrupt_rows: Counter,
-    /// Batches from peers that were refused: malformed, or not from a member, or not for this
-    /// incarnation.
+    /// Rejected packets: malformed, not from a member, or not for this incarnation.
     pub(crate) packets_refused: Counter,
     /// Messages that could not be sent because their receiver's address is unknown.
     pub(crate) messages_unroutable: Counter,

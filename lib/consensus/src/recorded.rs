@@ -1,9 +1,12 @@
-//! Recorded logs, with which the tests of a state machine prove that `apply` gives the rows of
-//! earlier releases.
+//! Regression tests that `apply` still produces the rows of earlier releases.
 //!
-//! While a crate's tests run with `FERROZONE_RECORD_LOGS=DIR`, [`LogRecorder`] saves their commands.
-//! [`RecordedLogs::check`] then keeps a few of these logs that cover every *case*: each kind of
-//! command with each of its outcomes. CONTRIBUTING.md has the steps.
+//! During a rolling upgrade, two versions apply the same log. If a change to `apply` is not guarded
+//! by a feature level, their rows diverge. To catch that, each release records logs with their
+//! state hashes, and later versions replay them.
+//!
+//! While a crate's tests run with `FERROZONE_RECORD_LOGS=DIR`, [`LogRecorder`] saves their
+//! commands. [`RecordedLogs::check`] then keeps a few of these logs that together cover every
+//! *case*: each kind of command with each of its outcomes. CONTRIBUTING.md has the steps.
 
 #![expect(clippy::disallowed_methods, reason = "only tests record logs")]
 
@@ -135,7 +138,7 @@ impl RecordedLogs {
 }
 
 /// Applies commands to an empty store. Returns a digest of the state hashes after each, and their
-/// cases. Ends at a fault, because the test may have changed rows by itself.
+/// cases. Stops at the first error, because the recorded test may have modified rows directly.
 fn replay<M: StateMachine + Default>(
     log: &Commands,
     level: FeatureLevel,

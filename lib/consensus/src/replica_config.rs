@@ -1,6 +1,6 @@
-//! A replica's settings: who it is, who the first voters of its group are, how it reaches them.
+//! The part of a group's settings that the node chooses: identity, initial voters and transport.
 //!
-//! Services get it from the configuration and pass it on.
+//! OM and SCM receive a `ReplicaConfig` and copy it into their `GroupConfig`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::stamps::KnownStamps;
 pub struct ReplicaConfig {
     /// This replica. `None` for a sole voter.
     pub member: Option<Member>,
-    /// The first voters of a group whose directories are fresh, this replica among them.
+    /// The initial voters of a new group, including this replica.
     pub voters: Vec<Member>,
-    /// A fresh directory waits to be added to an existing group.
+    /// As `GroupConfig::join`.
     pub join: bool,
     /// As [`GroupConfig::stops_with_peers`].
     pub stops_with_peers: bool,

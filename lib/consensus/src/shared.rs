@@ -1,4 +1,7 @@
-//! State that the raft thread, the apply thread and the handles share.
+//! The inputs of the raft thread, and the state that it shares with the apply thread and `Group`.
+//!
+//! Status queries and read views are served from `GroupShared`, so they do not queue behind a
+//! thread that is waiting for the disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -33,7 +36,6 @@ use crate::protocol::fencing::{self, PeerFencing, Probe};
 use crate::protocol::packet::{Packet, StateHashSample};
 use crate::status::{GroupStatus, Leadership};
 
-/// The lifecycle phase of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GroupPhase {
     /// Recovering, or another replica leads.
@@ -53,27 +55,26 @@ pub(crate) enum DriverInput<R> {
     Packet(Box<Packet>),
     Change(MembershipChange, ChangeReply),
     Transfer(u64, ChangeReply),
-    /// A snapshot lies beside the state, complete and durable.
+    /// A received snapshot is complete and durable in a file beside the state file.
     Install(Box<InstallRequest>),
     /// The outcome for a snapshot to a peer: the peer's raft id, the number of the transfer, and
     /// the event.
     SnapshotTransfer(u64, u64, SnapshotEvent),
     /// Another process may run under a peer's raft id, so the peer's address must be probed.
     SendProbe(Probe),
-    /// A peer asks which process runs here. The number goes back to it.
+    /// A peer has probed which process runs here. The response repeats the number.
     AnswerProbe(Box<Member>, u64),
-    /// A peer in this term is alive, but its raft thread has been busy for so many milliseconds.
+    /// A peer in this term is alive, but its raft thread has been busy for `for_ms`.
     PeerBusy {
         from: u64,
         term: u64,
         for_ms: u64,
     },
-    /// So many ticks have passed. Their sender learns from the drop of the value that they were taken.
+    /// This many ticks have passed. Dropping the `Arc` tells the sender that they were processed.
     Ticks(u64, Arc<()>),
     /// Like `Ticks` for a dormant replica, whose timers do not advance.
     Upkeep(u64, Arc<()>),
-    /// Something that the raft thread looks at has changed: apply has space again, or made a
-    /// checkpoint.
+    /// Shared state has changed: the apply thread has space in its inbox, or made a checkpoint.
     Wake,
     Stop,
 }
@@ -84,14 +85,14 @@ pub(crate) type ChangeReply = oneshot::Sender<Result<(), ChangeError>>;
 /// The channel back to a caller that waits for a pinned checkpoint.
 pub(crate) type PinReply = oneshot::Sender<Result<PinnedCheckpoint, SnapshotError>>;
 
-/// The maximum number of own state hashes that are kept for comparison with peers, the newest last.
+/// The number of this replica's most recent state hashes that are kept for comparison with peers.
 const HASH_SAMPLES_MAX: usize = 4;
 
-/// A node's stamps stop the group for this many nanoseconds. It shows them again every two seconds,
-/// so taking a wrong disk out is enough.
+/// How long a conflicting stamp stops the group, in nanoseconds. A node repeats its stamps every
+/// two seconds, so the group resumes automatically once the offending disk is removed.
 const CONFLICT_NS: u64 = 10_000_000_000;
 
-/// A snapshot to take over, with raft's message about it.
+/// A received snapshot to install, with its `MsgSnapshot`.
 pub(crate) struct InstallRequest {
     pub(crate) message: Message,
     pub(crate) received: ReceivedSnapshot,
@@ -104,10 +105,10 @@ pub(crate) enum SnapshotEvent {
     Sent(Result<(), Failure>),
 }
 
-/// Whether a full disk refuses a command.
+/// Whether a command is still accepted when the disk is nearly full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Refused with [`Full`](crate::ProposeError::Full) once free space is below
+    /// Rejected with [`Full`](crate::ProposeError::Full) once free space is below
     /// [`disk_free_min_bytes`](crate::GroupConfig::disk_free_min_bytes).
     Ordinary,
     /// Frees space, or is needed so that other commands can. May use up the reserve.
@@ -127,10 +128,9 @@ pub(crate) struct Reply<R> {
     _permit: ProposalPermit,
 }
 
-/// Counts a command as under way until it is dropped.
+/// Counts a command as in flight until it is dropped.
 pub(crate) struct ProposalPermit(Arc<GroupShared>);
 
-/// State shared by threads and handles.
 pub(crate) struct GroupShared {
     pub(crate) name: String,
     pub(crate) raft_id: u64,
@@ -141,7 +141,7 @@ pub(crate) struct GroupShared {
     pub(crate) history: Option<Table>,
     /// The stamps of its own node that this replica lacks, while it knows no leader.
     pub(crate) lacking_stamps: Mutex<Vec<String>>,
-    /// The stamps that each node has shown and that are not in the history, and until when they count.
+    /// For each node, its stamps that are not in the history, and when that report expires.
     conflicts: Mutex<BTreeMap<String, (Vec<String>, u64)>>,
     /// Whether `conflicts` may have any. Every request checks it.
     may_have_conflicts: AtomicBool,
@@ -155,9 +155,9 @@ pub(crate) struct GroupShared {
     pub(crate) membership: Mutex<Arc<Membership>>,
     /// The members as the raft thread last saw them.
     pub(crate) member_infos: Mutex<Vec<MemberInfo>>,
-    /// The number of this process, among all that ever ran as this replica.
+    /// A random ID of this process, which distinguishes it from others that run as this replica.
     pub(crate) run_id: u64,
-    /// The processes that speak for peers.
+    /// Which process is accepted for each peer.
     pub(crate) fencing: Mutex<PeerFencing>,
     pub(crate) term_checks: TermChecks,
     /// Whether the raft thread has been busy for seconds.
@@ -168,7 +168,7 @@ pub(crate) struct GroupShared {
     pub(crate) is_dormant: AtomicBool,
     /// Signals that it is no longer dormant.
     pub(crate) resume_ticks: Arc<tokio::sync::Notify>,
-    /// This replica's state hashes at the indices where all replicas note theirs.
+    /// This replica's state hashes at the most recent sampled indices.
     hash_samples: Mutex<Vec<StateHashSample>>,
     /// This replica has no peers, so no other one could lead.
     pub(crate) alone: AtomicBool,
@@ -181,7 +181,7 @@ pub(crate) struct GroupShared {
     leader_term: AtomicU64,
     pub(crate) applied_index: AtomicU64,
     pub(crate) checkpoint_index: AtomicU64,
-    /// The index of the last snapshot whose rows the apply thread has taken over.
+    /// The index of the last snapshot that the apply thread has installed.
     pub(crate) installed_index: AtomicU64,
     /// This node's clock was compared with its peers', and agrees.
     pub(crate) clock_is_trusted: AtomicBool,
@@ -196,7 +196,8 @@ pub(crate) struct GroupShared {
     /// Makes the apply thread take a step.
     pub(crate) wake_apply: OnceLock<Box<dyn Fn() + Send + Sync>>,
     pub(crate) scans: Arc<ScanShare>,
-    /// Counts the steps in which snapshots were received and merged. The leader waits while it grows.
+    /// A progress counter for receiving and merging snapshots. The leader keeps waiting while it
+    /// grows.
     pub(crate) snapshot_steps: AtomicU64,
     in_flight: AtomicUsize,
     /// `None` once the group has stopped.
@@ -265,12 +266,12 @@ impl GroupShared {
         }
     }
 
-    /// Ends this replica because it is wrong. It is not opened again.
+    /// Stops this replica permanently, because its rows are corrupt or have diverged.
     pub(crate) fn quarantine(&self, why: &str) -> ! {
         crate::replica::quarantine::stop_permanently(&self.name, &*self.disk, why)
     }
 
-    /// Judges a position by the applied history.
+    /// Compares a position with the applied history.
     pub(crate) fn judge(&self, shown: Position) -> Result<Judgement, StoreError> {
         let newest = self.status.lock().position;
         if shown.leader == newest.leader && shown.index <= newest.index {
@@ -283,7 +284,7 @@ impl GroupShared {
         })
     }
 
-    /// Records which stamps of a node are not in the history. A single server has no name.
+    /// Records which stamps of a node are not in the history. `node` is empty on a single server.
     pub(crate) fn note_conflicts(&self, node: &str, stamps: &[String]) {
         let mut conflicts = self.conflicts.lock();
         if stamps.is_empty() {
@@ -315,12 +316,12 @@ impl GroupShared {
         conflicts.values().flat_map(|(names, _)| names.clone()).collect()
     }
 
-    /// Called by the raft thread: notes which replica leads. A new leader has to apply an entry of
-    /// its term first.
+    /// Called by the raft thread to publish the leader. A new leader counts as leading only after
+    /// it has applied an entry of its term.
     pub(crate) fn note_leader(&self, term: u64, leader: u64, leader_term: u64) {
         let sender = self.leadership.lock();
         if self.leader_term.swap(leader_term, Ordering::AcqRel) != leader_term {
-            // The planted bug: a new leader is asked at once, and answers from what it has applied.
+            // The planted bug: a new leader serves reads immediately, from whatever it has applied.
             let early = leader_term != 0 && wire::planted::read_before_term_start();
             self.set_phase(if early { GroupPhase::Leading } else { GroupPhase::Following });
         }
@@ -332,8 +333,8 @@ impl GroupShared {
         );
     }
 
-    /// Called by the apply thread when an entry of this term is applied. Returns whether this
-    /// replica leads since then.
+    /// Called by the apply thread with the term of the last applied entry. Returns true if that
+    /// made this replica ready to lead.
     pub(crate) fn note_applied_term(&self, applied_term: u64) -> bool {
         let sender = self.leadership.lock();
         let leads = self.leader_term.load(Ordering::Acquire) == applied_term;
@@ -444,7 +445,7 @@ impl GroupShared {
     /// Closes the state file.
     pub(crate) fn close(&self) {
         self.pin_requests.lock().take();
-        // A snapshot that is being fetched refers to this.
+        // Break a reference cycle: a snapshot transfer in the registry refers to `self`.
         *self.backups.lock() = BackupRegistry::default();
         let db = self.db.write().take();
         self.expire_view();
@@ -489,7 +490,7 @@ impl<R> Reply<R> {
         (Reply { sender, _permit: permit }, receiver)
     }
 
-    /// Answers the proposer, which may be gone.
+    /// Replies to the proposer, which may have stopped waiting.
     pub(crate) fn send(self, outcome: Result<R, ProposeError>) {
         let _ = self.sender.send(outcome);
     }

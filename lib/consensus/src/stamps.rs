@@ -1,6 +1,8 @@
-//! The committed positions of a group that a node knows of. Its replicas lead only if they have all.
+//! The stamps that a node knows for one group.
 //!
-//! Not here: where they come from (the node), what a replica does about them (see `driver::stamps`).
+//! A *stamp* identifies an entry that is known to be committed (see `history`). The node collects
+//! stamps from its own directories and from other nodes, and shares them with its replicas through
+//! `KnownStamps`. A replica that lacks one of these entries must not lead (see `driver::stamps`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +19,12 @@ struct StampTable {
     remote: Vec<NamedPosition>,
     /// The replicas that have not read their log yet.
     expected: BTreeSet<String>,
-    /// Counts the changes.
+    /// Incremented when a stamp is added or changed.
     version: u64,
 }
 
 impl KnownStamps {
-    /// Records a position that a directory of this node has.
+    /// Records the stamp of the local directory `name`.
     pub fn set(&self, name: &str, position: Position) {
         let mut table = self.0.lock();
         table.expected.remove(name);

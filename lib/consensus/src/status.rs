@@ -24,9 +24,9 @@ pub struct GroupStatus {
     pub log_first_index: u64,
     /// The last entry in the log.
     pub log_last_index: u64,
-    /// Its term.
+    /// The term of the last entry in the log.
     pub log_last_term: u64,
-    /// The last applied entry whose leader has logged its id.
+    /// The position of the last applied entry whose leader has logged its ID.
     pub position: Position,
     /// The feature level at `applied_index`.
     pub level: FeatureLevel,

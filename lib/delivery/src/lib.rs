@@ -17,7 +17,7 @@
 //! * Each target has its own connections, and every wait for it has a limit. No request of a client
 //!   waits for anything here.
 //!
-//! Not here: the journal (meta), the rules as XML (gateway), the reasons (docs/design/0043).
+//! Not here: the journal (meta), the rules as XML (gateway), the reasons (docs/design/events.md).
 
 mod alert;
 #[cfg(feature = "brokers")]

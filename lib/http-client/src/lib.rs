@@ -10,7 +10,7 @@
 //! * A request is sent again only if none of it was written. All other retries are the caller's.
 //! * No certificate is accepted without a check, and `https` is never called without TLS.
 //!
-//! Not here: signatures, redirects, proxies, and the serving side (`client::http`).
+//! Not here: signatures, redirects, proxies, and the serving side (`rpc::http`).
 
 mod batched_reads;
 mod client;

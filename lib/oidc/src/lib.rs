@@ -10,7 +10,7 @@
 //! * `token`, `signature`: JWTs and key sets, with `jsonwebtoken` on `ring`.
 //! * `sign_in`: the authorization code flow of the console.
 //!
-//! Invariants ([design 0035](../../docs/design/0035-openid-connect.md)):
+//! Invariants (docs/design/access-control.md#openid-connect):
 //! * The only internal address that is called for an issuer is the origin that the operator has
 //!   listed for it. No redirect is followed, and no URL in a token is used.
 //! * A listed issuer shares no cache with the accounts for which it is not listed.

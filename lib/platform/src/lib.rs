@@ -30,7 +30,7 @@
 //! Simulated machines and disks need the cargo feature `simulation`, which only tests and the
 //! simulator enable.
 //!
-//! Not here: what is in the files, HTTP (see `client`).
+//! Not here: what is in the files, HTTP (see `rpc`).
 
 pub mod abort;
 pub mod actor;

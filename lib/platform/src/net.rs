@@ -1,6 +1,6 @@
 //! Ports and connections of the current machine.
 //!
-//! Not here: HTTP and TLS (`client`, `http-client`).
+//! Not here: HTTP and TLS (`rpc`, `http-client`).
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

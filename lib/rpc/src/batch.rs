@@ -1,10 +1,16 @@
-//! Sends the calls of many requests to group 0 in one message, with one message under way at a time.
+//! Batches calls to OM group 0, with one batch in flight at a time.
 //!
-//! A fast group 0 would get a message for nearly every request. So while many clients write, their
-//! calls linger for a few round trips, which is short beside their syncs. Reads never linger.
+//! With several OM groups, requests to any bucket still need group 0 for permission checks and data
+//! keys. One message per request would make it the bottleneck. So calls that arrive while a batch
+//! is in flight are sent together in the next one, and identical calls are sent once.
 //!
-//! Invariant: a call is answered by a message that was sent after the call began. An earlier one
-//! could miss a revocation that the client knows of.
+//! If group 0 responds quickly, batches would stay small. So under a heavy write load, calls
+//! *linger* for up to four round trips (at most 40 ms), which is short compared with the syncs of a
+//! write. Calls made for read requests never linger.
+//!
+//! Invariant: a call is answered by a message that was sent after the call started. Sharing the
+//! response of an identical call already in flight could miss a revocation that the client has
+//! seen.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +25,7 @@ use wire::status::{Failure, Status};
 
 use crate::service::{CallError, OmService, call_om};
 
-/// Calls linger only after this many have met in one round trip, so that few clients never wait.
+/// Calls linger only if one round trip saw at least this many, so that a light load never waits.
 const BUSY_CALLS: usize = 3;
 /// Calls stop lingering when this many wait.
 const ENOUGH_CALLS: usize = 24;
@@ -28,7 +34,7 @@ const LINGER_ROUND_TRIPS: u32 = 4;
 /// The longest time that calls linger.
 const LINGER_MAX: Duration = Duration::from_millis(40);
 
-/// Gathers calls to group 0.
+/// Combines concurrent calls to group 0 into batches.
 pub struct CallBatcher {
     first_group: Arc<dyn OmService>,
     queue: Mutex<CallQueue>,
@@ -49,12 +55,12 @@ struct CallQueue {
 #[derive(Default)]
 struct Batch {
     calls: Vec<BatchedCall>,
-    /// Who waits, and for which of the calls.
+    /// The waiting callers, each with the index of its call.
     callers: Vec<(usize, oneshot::Sender<BatchedReply>)>,
 }
 
 impl CallBatcher {
-    /// Creates a batcher. `first_group` must find the leader and repeat calls itself.
+    /// Creates a batcher. `first_group` must handle leader discovery and retries.
     pub fn new(first_group: Arc<dyn OmService>) -> Arc<Self> {
         Arc::new(Self { first_group, queue: Mutex::default(), due: Notify::new() })
     }
@@ -65,7 +71,8 @@ impl CallBatcher {
         self.call_for(call, is_write).await
     }
 
-    /// Like [`Self::call`], and says whether the call is made for a write.
+    /// Like [`Self::call`], but the caller specifies whether the call is for a write and may
+    /// linger.
     pub async fn call_for(
         self: &Arc<Self>,
         call: BatchedCall,

@@ -1,28 +1,44 @@
-//! Calls OM and SCM, which are groups of peers with one leader each. Finds the leader and follows
-//! it when it changes. Calls are repeated here and nowhere else.
+//! Finds the leader of OM or SCM, and retries calls when the leader changes.
+//!
+//! Only the leader of a Raft group serves most calls. When it does not respond, a caller cannot
+//! tell whether it has crashed or is waiting for a slow disk. A long timeout would stall all
+//! requests well beyond the election of its successor. A short one would cancel calls that were
+//! about to succeed.
+//!
+//! So calls are hedged: after 500 ms without a response, the next peer is asked too, and the first
+//! request stays open. A call starts at the last known leader and continues as follows:
+//!
+//! | outcome | next step |
+//! | --- | --- |
+//! | a reply, a rejection by OM, or a permanent failure | return it |
+//! | `NotLeader` with a hint | ask that peer; if it is unreachable, relay through the sender |
+//! | a transient failure, or `Denied` | ask the next peer immediately |
+//! | no response for 500 ms | ask the next peer in parallel |
+//! | all peers were asked | back off for up to 250 ms, then start another round |
+//! | all peers returned `Denied`, or 15 s have passed | fail |
+//!
+//! For example, if the machine of leader A loses power:
 //!
 //! ```text
-//!   call --> the peer that led last -- answer --------------------------------> caller
-//!              |-- "another leads: B" ----> B next; if B is silent, through the peer that named it
-//!              |-- turned away, refused --> the next peer at once
-//!              |-- silent for 500 ms -----> the next peer as well; the first may still answer
-//!            all asked: a short pause, then another round, for up to 15 s
+//!   0.0 s   ask A       no response
+//!   0.5 s   ask B, C    no new leader yet; keep asking while A's request stays open
+//!   1.5 s               B wins the election
+//!   1.7 s   ask B       success; later calls start at B
 //! ```
 //!
-//! A silent peer is not given up; others are asked as well. A leader behind a stalled disk can then
-//! still answer, and one that was killed or cut off costs only the 500 ms. During an election,
-//! peers are asked again at short intervals, so a new leader is found at most 250 ms after it is
-//! ready.
+//! # Unknown outcomes
+//!
+//! In this example, A may have committed the command before it failed. A retry is then safe only if
+//! the call is idempotent, or if OM can recognize the duplicate by its session and sequence number
+//! (see `session`). Each call declares this in `repeats_safely`. Other calls are never hedged, and
+//! are retried only after a failure that proves they had no effect.
 //!
 //! Invariants:
-//! * A call that may have taken effect is repeated only if its declaration says that this is safe,
-//!   and only with the same numbers. The outcome of other calls is `Unknown`.
-//! * A peer has at most one direct try of a call at a time, and one that it passes on to the
-//!   leader.
-//! * An answer that proves nothing about an earlier try (`SessionEnded`, `Forgotten`, any failure)
-//!   becomes `Unknown` if that try may have taken effect.
-//!
-//! Not here: connections (see `http`), sessions and their numbers (see `session`).
+//! * A call that may have taken effect is retried only if it is declared safe, and with the same
+//!   sequence number. Otherwise its outcome is `Unknown`.
+//! * For each call, a peer has at most one direct and one relayed attempt in flight.
+//! * A response that says nothing about an earlier attempt (`SessionEnded`, `Forgotten`, or any
+//!   failure) becomes `Unknown` if that attempt may have taken effect.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -42,26 +58,26 @@ use wire::status::{Failure, Status};
 
 use crate::service::{CallError, OmService, ScmService};
 
-/// If a peer has not answered after this long, the next one is asked too. A commit takes a few
-/// milliseconds, and a request may lose one of the three seconds it has.
+/// How long to wait for a peer before also asking the next one. A commit takes a few milliseconds,
+/// and a request can afford to lose one second of its three-second budget.
 pub const HEDGE_DELAY: Duration = Duration::from_millis(500);
-/// If a try is not answered after this long, it is given up, so that the same peer can be asked
-/// over another connection. A stalled disk usually takes less time.
+/// How long before an attempt is abandoned, so that the same peer can be retried on another
+/// connection. A disk stall usually ends sooner.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// No further try is made after this long, and the call ends with the last failure. Elections take
-/// one to two seconds.
+/// How long a call is retried before it returns its last failure. An election takes one to two
+/// seconds.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
 /// The pause after the first round. It doubles with every round, up to `PAUSE_LONGEST`.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// The longest pause between rounds. Each pause is shortened at random by up to half, so that
-/// callers do not ask in step.
+/// The longest pause between rounds. Jitter shortens each pause by up to half, so that callers do
+/// not retry in lockstep.
 const PAUSE_LONGEST: Duration = Duration::from_millis(250);
-/// For this long, a peer that was silent is asked after the others.
+/// How long an unresponsive peer stays last in the order.
 const SILENT_PEER_TTL: Duration = Duration::from_secs(2);
 /// Maximum number of known peers. Without it, redirect hints could grow the list forever.
 const PEERS_MAX: usize = 16;
-/// For this long after a peer was named a member, it is not dropped for another one. Members are
-/// named every ten seconds.
+/// How long a peer is protected from eviction after it was reported as a member. The member list is
+/// refreshed every ten seconds.
 const MEMBER_TTL: Duration = Duration::from_secs(60);
 
 /// The one call that every replica answers itself.
@@ -77,7 +93,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 pub enum Routing {
     /// The peer answers the call itself.
     Direct,
-    /// The peer passes the call on to the leader ([`Relay`](crate::relay::Relay)).
+    /// The peer forwards the call to the leader ([`Relay`](crate::relay::Relay)).
     Through,
 }
 
@@ -103,8 +119,7 @@ impl OmClient {
         Arc::new(Self { peers: FailoverGroup::new(peers, Some(connect)) })
     }
 
-    /// Creates a client of the only peer there is. It repeats calls while that peer is starting or
-    /// busy.
+    /// Creates a client of a single peer. It retries calls while that peer is starting or busy.
     pub fn sole(om: Arc<dyn OmService>) -> Arc<Self> {
         Arc::new(Self { peers: FailoverGroup::sole(om) })
     }
@@ -138,8 +153,7 @@ impl ScmClient {
         Arc::new(Self { peers: FailoverGroup::new(peers, Some(connect)) })
     }
 
-    /// Creates a client of the only peer there is. It repeats calls while that peer is starting or
-    /// busy.
+    /// Creates a client of a single peer. It retries calls while that peer is starting or busy.
     pub fn sole(scm: Arc<dyn ScmService>) -> Arc<Self> {
         Arc::new(Self { peers: FailoverGroup::sole(scm) })
     }
@@ -163,10 +177,11 @@ impl ScmService for ScmClient {
     }
 }
 
-/// One try of a call at one peer.
+/// One attempt of a call at one peer.
 type AttemptFuture<'a, R, E> = BoxFuture<'a, Result<R, E>>;
 
-/// The route of a call's first attempt, and the attempt itself if it is late, or its failure.
+/// The route of a call's first attempt, with its future if it is still pending, or else its
+/// failure.
 type FirstAttempt<'a, R, E> = (PeerRoute, Result<AttemptFuture<'a, R, E>, Failure>);
 
 struct FailoverGroup<S: ?Sized> {
@@ -175,8 +190,7 @@ struct FailoverGroup<S: ?Sized> {
 }
 
 struct PeerTable<S: ?Sized> {
-    /// The peers by index, the number by which a try refers to its peer. The index of a dropped
-    /// peer is not used again.
+    /// The peers by index. Attempts refer to their peer by index, so indexes are never reused.
     peers: BTreeMap<usize, FailoverPeer<S>>,
     next: usize,
     /// The peer that led last, or through which the leader answered. It is asked first.
@@ -194,11 +208,11 @@ struct FailoverPeer<S: ?Sized> {
     /// None for a sole peer, to which no other peer can refer.
     address: Option<HostPort>,
     service: Arc<S>,
-    /// Until then it is asked after the others, because it was silent.
+    /// Until this time, the peer is asked last because it was unresponsive.
     silent_until: Option<Instant>,
-    /// Since when it has given no answer that shows it is healthy.
+    /// When its current series of failures or timeouts started.
     failing_since: Option<Instant>,
-    /// When it was last named a member.
+    /// When it was last reported as a member.
     named_at: Option<Instant>,
 }
 
@@ -226,7 +240,7 @@ impl<S: ?Sized> PeerTable<S> {
         index
     }
 
-    /// Returns the peer at an address, and records that it was just named a member.
+    /// Returns the peer at an address, and records that it was just reported as a member.
     fn find_named(&mut self, address: &HostPort) -> Option<usize> {
         let (index, peer) =
             self.peers.iter_mut().find(|(_, peer)| peer.address.as_ref() == Some(address))?;
@@ -234,9 +248,9 @@ impl<S: ?Sized> PeerTable<S> {
         Some(*index)
     }
 
-    /// Returns whether there is room for another peer. If the list is full, drops a peer that was
-    /// not named a member lately: the one that has failed longest or, if none has failed, the one
-    /// that was named longest ago.
+    /// Returns whether another peer can be added. If the table is full, evicts a peer that was not
+    /// recently reported as a member: the one that has been failing longest, or else the one
+    /// reported least recently.
     fn evict_if_full(&mut self) -> bool {
         if self.peers.len() < PEERS_MAX {
             return true;
@@ -266,8 +280,8 @@ impl<S: ?Sized> PeerTable<S> {
         true
     }
 
-    /// Records that the leader answered only through the peer at `through`, and logs it if that has
-    /// lasted.
+    /// Records that the leader responded only through the relay `through`, and warns if that
+    /// persists.
     fn note_partition(&mut self, through: Option<&HostPort>) {
         let now = Instant::now();
         let partition = self
@@ -325,8 +339,8 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
         Some(((*index, Routing::Direct), peer.service.clone()))
     }
 
-    /// Returns None if the peer was dropped meanwhile, or if there is no connector for passing
-    /// calls on.
+    /// Returns `None` if the peer has been evicted, or if a relay is needed and there is no
+    /// connector.
     fn service(&self, (index, routing): PeerRoute) -> Option<Arc<S>> {
         let table = self.table.lock();
         let peer = table.peers.get(&index)?;
@@ -356,9 +370,9 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
         table.note_alive(index);
     }
 
-    /// Returns how to reach the peer `named`, which `index` says is the leader. If `named` has just
-    /// failed to answer, the call goes through `index`, because probably only the network between
-    /// here and `named` is cut.
+    /// Returns the route to `named`, which the peer `index` reports as the leader. If `named` has
+    /// just failed to respond, the call is relayed through `index`, because the likely cause is a
+    /// network partition between this node and `named`.
     fn route_to(&self, named: usize, index: usize, is_asked: bool) -> PeerRoute {
         let table = self.table.lock();
         let is_silent =
@@ -426,14 +440,14 @@ impl<S: ?Sized + Send + Sync> FailoverGroup<S> {
         }
     }
 
-    /// Repeats a call until a peer answers it or the time is over. `ask` makes one attempt.
+    /// Retries a call until a peer answers it or the deadline passes. `ask` makes one attempt.
     async fn call<R: Send, E: Into<CallError> + Send>(
         &self,
         name: &'static str,
         is_repeatable: bool,
         ask: impl Fn(&S) -> AttemptFuture<'_, R, E> + Send + Sync,
     ) -> Result<R, CallError> {
-        // Nearly always the leader is known and answers in time, which needs no further state.
+        // Fast path: the known leader responds in time, and no failover state is needed.
         let started = Instant::now();
         let Some((route, service)) = self.first(started) else {
             return Box::pin(self.fail_over(name, is_repeatable, &ask, started, None)).await;
@@ -566,23 +580,23 @@ async fn until<R, E: Into<CallError>>(
     timeout_at(deadline, attempt).await.map_err(late)?.map_err(E::into)
 }
 
-/// The index of the peer to ask, and whether it answers itself or passes the call on.
+/// The index of the peer to ask, and whether it should forward the call to the leader.
 type PeerRoute = (usize, Routing);
 
-/// The state of a call.
+/// The retry state of one call.
 struct FailoverCall {
     /// The peers to ask next in this round.
     queue: VecDeque<PeerRoute>,
     /// The peers that were asked in this round.
     asked: BTreeSet<PeerRoute>,
-    /// The peers whose answer is awaited, and since when.
+    /// The attempts in flight, with their start times.
     in_flight: BTreeMap<PeerRoute, Instant>,
     /// When the next peer may be asked.
     next_at: Instant,
     pauses: ExponentialBackoff,
-    /// Whether no answer in this round gave hope that waiting helps.
+    /// Whether every response in this round was `Denied`, so that retrying is pointless.
     is_denied_by_all: bool,
-    /// Whether a try ended without saying if it took effect.
+    /// Whether an attempt ended with an unknown outcome.
     may_have_happened: bool,
     last: Option<Failure>,
 }
@@ -618,15 +632,15 @@ impl FailoverCall {
         self.next_at = Instant::now() + jittered(self.pauses.next().unwrap_or(PAUSE_LONGEST));
     }
 
-    /// Tries this route next, unless it was already tried in this round. Hints may be wrong or lead
-    /// in a circle.
+    /// Tries this route next, unless it was already tried in this round. Hints may be wrong or
+    /// circular.
     fn follow(&mut self, named: Option<PeerRoute>) {
         let Some(named) = named.filter(|named| !self.asked.contains(named)) else { return };
         self.queue.retain(|route| *route != named);
         self.queue.push_front(named);
     }
 
-    /// Whether a failure ends the call. If not, the next peer is asked at once.
+    /// Whether a failure ends the call. If not, the next peer is asked immediately.
     fn is_final(&mut self, failure: &Failure, is_repeatable: bool) -> bool {
         self.next_at = Instant::now();
         match failure.status {
@@ -636,7 +650,7 @@ impl FailoverCall {
                 self.is_denied_by_all = false;
                 return !is_repeatable;
             }
-            // One peer whose clock or key is wrong does not speak for the others.
+            // Only this peer may have a wrong clock or key, so try the others.
             Status::Denied => {}
             Status::DiskFull
             | Status::Invalid
@@ -675,8 +689,8 @@ impl FailoverCall {
     }
 }
 
-/// Returns a random time between half of `pause` and all of it. The backoff's own jitter would not
-/// repeat in the simulator.
+/// Returns a random duration between half of `pause` and `pause`. The backoff crate's own jitter
+/// would not be deterministic in the simulator.
 fn jittered(pause: Duration) -> Duration {
     const PARTS: u64 = 1024;
     let half = pause / 2;

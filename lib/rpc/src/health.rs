@@ -1,18 +1,25 @@
-//! What this process knows of the health of datanodes.
+//! A failure detector for datanodes, shared by all readers and writers in a process.
 //!
-//! A caller that waits for a datanode asks for its health every `PROBE_INTERVAL`. While anybody
-//! asks, or a datanode of a node is suspected, one task probes that node. Otherwise nothing is sent,
-//! and asking costs one atomic read.
+//! A request's latency does not show whether a disk is broken or just has a long queue. Waiting is
+//! wrong in the first case, and retrying elsewhere adds load in the second. So a waiting caller
+//! checks the datanode's health every `PROBE_INTERVAL` (250 ms). That starts a task that probes the
+//! node, which reports from memory whether its disks are making progress. `wire::storage::health`
+//! turns these figures and the probes' own delay into a verdict.
 //!
-//! Time is counted in the steps of that task and not by the clock. So a process that was paused or
-//! lacks CPU does not take its own delay for the silence of others.
+//! A node is probed only while a caller waits for it or one of its datanodes is unhealthy.
+//! Otherwise there is no traffic, and while all datanodes are healthy, `verdict` costs one atomic
+//! read.
 //!
-//! A suspicion is enough to use other datanodes too. Only one that has *lasted* for another second is
-//! a reason to write fewer replicas. When a pause of the network ends, its nodes answer one after the
-//! other, so the first answer gives the others that second anew.
+//! Callers respond in two stages. As soon as a datanode is unhealthy, they also use other
+//! datanodes, which is cheap. They write fewer replicas only after it has stayed unhealthy for
+//! another second (`Verdict::has_lasted`).
 //!
-//! Not here: the verdict (`wire::storage::health`), what callers do about it (`block_write`, `loans`,
-//! `block_reader`).
+//! Two rules prevent false alarms:
+//!
+//! * Time is counted in steps of the probe task, and not by the clock. Otherwise a process that was
+//!   paused or starved of CPU would conclude that all other nodes had stalled.
+//! * After a network outage, nodes recover one by one. The first recovery resets the timers of the
+//!   datanodes that stalled at about the same time, which gives them another second to respond.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -35,37 +42,38 @@ use wire::storage::health::{
 
 use crate::service::DatanodeDirectory;
 
-/// The number of steps between two probes. A probe on a new connection waits for the scheduler about
-/// ten times, and the steps of a second must be well above that.
+/// The number of time steps between two probes. A probe on a new connection waits for the scheduler
+/// about ten times, so a second must contain many more steps than that.
 const STEPS_PER_PROBE: u32 = 5;
 const STEP: Duration = Duration::from_millis(PROBE_INTERVAL.as_millis() as u64 / 5);
-/// The maximum number of unanswered probes of one node. The oldest is then given up.
+/// The maximum number of outstanding probes per node. Older ones time out.
 pub(crate) const PROBES_MAX: u32 = 16;
-/// A suspect that nobody has asked about for this long is forgotten. It may have left the cluster.
+/// An unhealthy datanode is forgotten after this long without a query. It may have left the
+/// cluster.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 
-/// The health of a datanode, and for how long it has not been healthy.
+/// The health of a datanode, and how long it has been unhealthy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The health.
+    /// The result of the probes, raised to at least `Stalled` after a failed call.
     pub health: Health,
-    /// For how long it has been suspected, without the pauses of this process.
+    /// How long it has been unhealthy, excluding pauses of this process.
     pub age: Duration,
-    /// For how long probes have found it stalled. Failed calls and other suspicions do not count.
+    /// How long probes have found it stalled or dead. Failed calls do not count.
     pub stall_age: Duration,
-    /// Whether its node does not answer.
+    /// Whether its node's response to probes is at least a second overdue.
     pub is_silent: bool,
-    /// Whether nothing but calls that have just failed speaks against it.
+    /// Whether it is unhealthy only because of calls that have just failed.
     pub is_from_failed_call: bool,
 }
 
 impl Verdict {
-    /// Whether nothing speaks against the datanode.
+    /// Whether neither probes nor failed calls indicate a problem.
     pub fn is_healthy(self) -> bool {
         self.health == Health::Healthy
     }
 
-    /// Whether the suspicion is old enough to act on it at a cost.
+    /// Whether it has been unhealthy for at least a second, which justifies writing fewer replicas.
     pub fn has_lasted(self) -> bool {
         !self.is_healthy() && self.age >= STALL_TIMEOUT
     }
@@ -76,7 +84,7 @@ impl Verdict {
     }
 }
 
-/// Knows the health of datanodes. A process has one.
+/// Tracks the health of datanodes. There is one per process.
 pub struct HealthMonitor {
     directory: Arc<DatanodeDirectory>,
     /// Where the probes run. They must not run in the bulkhead of a disk.
@@ -88,7 +96,7 @@ pub struct HealthMonitor {
     has_failures: AtomicBool,
 }
 
-/// What one probe reaches.
+/// The target of a probe: a local datanode, or a remote node with all its disks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum NodeKey {
     Local(DatanodeId),
@@ -101,7 +109,7 @@ struct ProbedNode {
     is_probed: bool,
     /// Whether a caller has begun to wait since the last probe was sent.
     is_watched: bool,
-    /// How long ago the first probe was sent that no answer has followed. None if there is none.
+    /// The time since the oldest probe sent after the last response. `None` if there is none.
     silent_for: Option<Duration>,
     round_trip: Duration,
 }
@@ -109,16 +117,16 @@ struct ProbedNode {
 #[derive(Default)]
 struct ProbedDisk {
     figures: DiskFigures,
-    /// How long nobody has asked about it while it was suspected.
+    /// How long it has been unhealthy without being queried.
     unasked_for: Duration,
-    /// When a call failed. A probe that is sent a second later and answered clears this. Meanwhile
-    /// it is suspected.
+    /// When a call last failed. The datanode counts as stalled until a probe sent at least a second
+    /// later succeeds.
     failed_at: Option<Instant>,
-    /// When the first and the last call failed that no completed write has followed. They begin anew
-    /// after [`FORGET_AFTER`] without a failure.
+    /// The times of the first and last failed call since the last successful write. The range
+    /// restarts after [`FORGET_AFTER`] without a failure.
     failures: Option<Range<Instant>>,
     verdict: Verdict,
-    /// When the suspicion began.
+    /// When it became unhealthy.
     suspected_at: Option<Instant>,
 }
 
@@ -142,7 +150,8 @@ impl HealthMonitor {
         self.update(datanode, |_| {})
     }
 
-    /// Like [`Self::verdict`], for a caller that waits for the datanode. The node is probed once more.
+    /// Like [`Self::verdict`], for a caller that waits for the datanode. The node is probed once
+    /// more.
     pub fn watch(self: &Arc<Self>, datanode: &DatanodeAddress) -> Verdict {
         self.update(datanode, |node| node.is_watched = true)
     }
@@ -159,7 +168,7 @@ impl HealthMonitor {
         });
     }
 
-    /// Records that a datanode has completed a write, so that its earlier failures count no more.
+    /// Records a successful write, which clears the datanode's history of failed calls.
     pub fn note_success(&self, datanode: DatanodeId) {
         if !self.has_failures.load(Ordering::Relaxed) {
             return;
@@ -172,13 +181,13 @@ impl HealthMonitor {
         self.has_failures.store(has_failures, Ordering::Relaxed);
     }
 
-    /// Makes a datanode known, so that [`Self::suspects`] names it if its node falls silent. A
-    /// suspect is not forgotten for another while.
+    /// Registers a datanode, so that [`Self::suspects`] lists it if its node stops responding. Also
+    /// postpones the expiry of an unhealthy datanode's entry.
     pub fn introduce(self: &Arc<Self>, datanode: &DatanodeAddress) {
         self.update(datanode, |_| {});
     }
 
-    /// Returns the datanodes that are not healthy, and for each whether that has lasted.
+    /// Returns the unhealthy datanodes, each with the value of `Verdict::has_lasted`.
     pub fn suspects(&self) -> BTreeMap<DatanodeId, bool> {
         if self.suspects.load(Ordering::Relaxed) == 0 {
             return BTreeMap::new();
@@ -200,7 +209,7 @@ impl HealthMonitor {
         self.nodes.lock().iter().filter_map(silent).collect()
     }
 
-    /// Changes what is known of a datanode's node, and begins to probe it if that is needed now.
+    /// Applies `change` to the state of a datanode's node, and starts probing it if necessary.
     fn update(
         self: &Arc<Self>,
         datanode: &DatanodeAddress,
@@ -210,7 +219,7 @@ impl HealthMonitor {
         let key = remote.map_or(NodeKey::Local(datanode.id), NodeKey::Remote);
         let mut nodes = self.nodes.lock();
 
-        // A datanode that has moved leaves its old verdict behind.
+        // If the datanode has moved to another node, discard its old verdict.
         let is_new = nodes.get(&key).is_none_or(|node| !node.disks.contains_key(&datanode.id));
         if is_new {
             let old = nodes.values_mut().filter_map(|node| node.disks.remove(&datanode.id));
@@ -240,7 +249,7 @@ impl HealthMonitor {
         };
     }
 
-    /// Judges the disks of a node, `elapsed` after the last time.
+    /// Updates the verdicts of a node's disks. `elapsed` is the time since the last update.
     fn judge_node(
         &self,
         nodes: &mut BTreeMap<NodeKey, ProbedNode>,
@@ -284,7 +293,8 @@ impl HealthMonitor {
             }
         }
 
-        // Those that stalled at about the same time probably had the same reason.
+        // Datanodes that stalled at about the same time probably share the cause, so reset their
+        // timers.
         for begun in ended_stalls {
             let is_alike = |at: Instant| at.max(begun) - at.min(begun) <= 2 * STALL_TIMEOUT;
             for disk in nodes.values_mut().flat_map(|node| node.disks.values_mut()) {
@@ -304,7 +314,7 @@ impl HealthMonitor {
         let Some(node) = nodes.get_mut(key) else { return };
         match outcome {
             Ok(disks) => {
-                // A late answer must not make the next stall look like a long link.
+                // Cap the round trip, so that one late response does not mask the next stall.
                 node.round_trip = sent_at.elapsed().min(STALL_TIMEOUT);
                 node.silent_for = None;
 
@@ -314,14 +324,14 @@ impl HealthMonitor {
                     disk.failed_at.take_if(|failed_at| *failed_at + STALL_TIMEOUT <= sent_at);
                 }
             }
-            // This process could not even connect, which says nothing about the other.
+            // A local error prevented connecting, which says nothing about the remote node.
             Err(failure) if failure.status == Status::NotReady => node.silent_for = None,
             Err(_) => {}
         }
         self.judge_node(&mut nodes, key, Duration::ZERO);
     }
 
-    /// Lets one step of a node's time pass.
+    /// Advances a node's timers by one step.
     fn step(&self, key: &NodeKey) {
         let mut nodes = self.nodes.lock();
         let Some(node) = nodes.get_mut(key) else { return };
@@ -357,8 +367,8 @@ impl HealthMonitor {
     }
 }
 
-/// Probes the node of `datanode` for as long as that is needed. No probe waits for the one before,
-/// because that may be stuck on a connection that backs off.
+/// Probes the node of `datanode` for as long as necessary. Probes overlap, because an earlier one
+/// may be stuck on a connection in TCP backoff.
 async fn probe_node(monitor: Weak<HealthMonitor>, key: NodeKey, datanode: DatanodeAddress) {
     let mut probes = FuturesUnordered::new();
     for step in (0..STEPS_PER_PROBE).cycle() {

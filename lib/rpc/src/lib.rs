@@ -1,8 +1,8 @@
 //! Calls between the services of a cluster.
 //!
 //! A gateway must not care whether OM runs in its own process or on three other machines. So each
-//! service is a trait (`service`), which the service implements directly and which a stub implements
-//! over HTTP. The other modules find the process that should get a call.
+//! service is a trait (`service`), which the service implements directly and which a stub
+//! implements over HTTP. The other modules find the process that should get a call.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -1,10 +1,7 @@
-//! Counts the work that this gateway has under way on each datanode, so that it can choose idle
-//! ones.
+//! Counts this gateway's work in flight on each datanode, so that `client` can prefer idle ones.
 //!
-//! The work of other gateways shows indirectly. Where it fills a disk's queue, this gateway's work
-//! takes longer and so piles up.
-//!
-//! Not here: the choices (`loans`, `block_reader`).
+//! Gateways do not exchange these counts. The load from other gateways shows indirectly: on a busy
+//! disk, this gateway's requests take longer, so more of them are in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use wire::ids::DatanodeId;
 
-/// An amount of work that is under way.
+/// An amount of work in flight: bytes for writes, and block readers for reads.
 pub type LoadCounter = Arc<AtomicU64>;
 
 /// One counter for each datanode.
@@ -27,7 +24,7 @@ impl DatanodeLoads {
     }
 }
 
-/// Adds an amount to some counters while it lives.
+/// Adds an amount to a set of counters until it is dropped.
 #[derive(Debug)]
 pub struct LoadGuard {
     counters: Arc<[LoadCounter]>,

@@ -1,14 +1,11 @@
-//! Passes a call on to the leader for a node that cannot reach the leader itself.
+//! Forwards calls to the leader for a node that cannot reach it directly.
 //!
-//! When only the network between two nodes is cut, the group keeps its leader, since the others
-//! still hear it. A node that is cut off from just the leader would then be useless to its clients
-//! until the network is repaired. So its calls go to another replica, which forwards them to the
-//! leader.
+//! Suppose that the link between node A and the leader B fails, while both can reach C. B keeps its
+//! quorum, so no election follows, and A's gateway could serve no request until the link is
+//! repaired. Instead, A sends its calls to C, which forwards them to B. `failover` decides when to
+//! do this.
 //!
-//! Invariant: a call is forwarded once, to the leader that this replica knows. A forwarded call is
-//! never forwarded again.
-//!
-//! Not here: when a caller uses a relay (`failover`).
+//! Invariant: a call is forwarded at most once, so stale leader hints cannot cause a loop.
 
 use std::sync::Arc;
 

@@ -1,11 +1,10 @@
-//! The services OM, SCM, datanode and gateway, as their callers see them.
+//! The service traits of OM, SCM, datanodes, gateways and nodes.
 //!
-//! Each service is a trait. The service itself implements it for calls within the process, and the
-//! stubs in `http` implement it for calls over HTTP. Callers hold an `Arc<dyn ..>` and cannot tell
-//! the difference. So an all-in-one process is a cluster with one node, whose calls just do not use
-//! HTTP.
+//! Each service implements its trait directly for calls within the process, and a stub in `http`
+//! implements it for remote calls. Callers hold an `Arc<dyn ..>` and cannot tell the difference. So
+//! a single server runs the same code as a cluster, but without HTTP between its services.
 //!
-//! Not here: what the calls mean (see `wire::om`, `wire::scm`, `wire::storage::datanode`, `wire::gateway`).
+//! The calls are defined in `wire::om`, `wire::scm`, `wire::storage::datanode` and `wire::gateway`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
@@ -32,10 +31,10 @@ use crate::load::DatanodeLoads;
 /// Why a call to OM returned no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// OM rejected the request, because it does not fit the current state.
+    /// OM rejected the request, because it is not valid in the current state.
     #[error("{0}")]
     Rejected(Rejection),
-    /// The call failed, or there was no answer.
+    /// The call failed or got no response. The status tells whether it may have taken effect.
     #[error("{0}")]
     Failed(Failure),
 }
@@ -67,7 +66,7 @@ pub trait ScmService: Send + Sync + 'static {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure>;
 }
 
-/// A stream of runs. Together they form one sequence of 64 KiB chunks.
+/// A stream of runs (groups of consecutive chunks), which form one sequence of 64 KiB chunks.
 pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<ChunkRun, Failure>> + Send>>;
 
 /// The pieces of a replica, in order.
@@ -97,8 +96,8 @@ pub trait DatanodeService: Send + Sync + 'static {
     /// the stub checks the chunks again.
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure>;
 
-    /// Returns the figures of its disk at once, even if that is busy. Over HTTP it returns those of
-    /// all datanodes of its node.
+    /// Returns its disk's health figures immediately, even if the disk is busy. Over HTTP it
+    /// returns those of all datanodes on the node.
     async fn probe(&self) -> Result<ProbedDisks, Failure> {
         Err(Failure::new(Status::Internal, "this datanode cannot be queried"))
     }
@@ -144,7 +143,7 @@ pub fn call_om<C: OmCall>(
     om.handle(request.into()).map(|reply| C::unwrap_reply(reply?).ok_or_else(wrong_reply))
 }
 
-/// Returns the error about an answer of OM that belongs to another kind of call.
+/// Returns the error for an OM response whose type does not match the request.
 pub fn wrong_reply() -> CallError {
     Failure::new(Status::Internal, "om sent a response of the wrong type").into()
 }
@@ -174,7 +173,7 @@ pub type DatanodeConnector =
 pub struct Datanodes {
     directory: Arc<DatanodeDirectory>,
     health: Arc<HealthMonitor>,
-    /// The number of reads that are under way.
+    /// The number of active block readers that prefer each datanode.
     pub read_loads: DatanodeLoads,
 }
 
@@ -201,8 +200,8 @@ impl Datanodes {
         Self { directory, health, read_loads: DatanodeLoads::default() }
     }
 
-    /// Returns a set that reaches all datanodes through `connect`, and shares what this one knows of
-    /// their health.
+    /// Returns a set that reaches all datanodes through `connect`, and shares what this one knows
+    /// of their health.
     #[must_use]
     pub fn with_connector(&self, connect: Box<DatanodeConnector>) -> Self {
         let (directory, health) = (DatanodeDirectory::new(connect), self.health.clone());

@@ -1,24 +1,39 @@
-//! A gateway's session with OM. It numbers commands so that each takes effect only once, and it is
-//! renewed regularly.
+//! A gateway's session with OM, which makes each command take effect only once despite retries.
 //!
-//! Every command gets the next sequence number and keeps it when it is repeated. So OM answers a
-//! repeat as it answered the first try. `acknowledged` tells OM which replies it may forget: all
-//! below the oldest command still in flight. A command whose caller went away counts as
-//! acknowledged, since nobody will repeat it.
+//! When a response is lost, the gateway cannot tell whether its command was applied, so `failover`
+//! sends it again. Applying it twice would be wrong. If a DELETE succeeds, another client writes
+//! the key, and the DELETE is then retried, it removes the new object.
 //!
-//! Repeating calls is the work of `failover`, through which a session talks to OM. The session
-//! itself repeats a command only if OM refused it because the session had ended; the command then
-//! runs in a new session. If an earlier try may have taken effect, `failover` returns `Unknown`
-//! instead, so that the command does not take effect twice.
+//! The solution is the client session from the Raft dissertation (section 6.3). Each command
+//! carries a session ID and a sequence number, which retries keep. OM stores each reply in its
+//! replicated state, and answers a duplicate with the stored reply, even after a change of leader.
 //!
-//! Each OM group has sessions of its own. The one with group 0 opens the others when a command
-//! needs them, and passes the command on.
+//! OM cannot keep these replies forever. So each command also carries `acknowledged`, the lowest
+//! sequence number still in flight, and OM may discard the replies below it:
 //!
-//! Invariants:
-//! * A number is used by only one command. Each session has its own numbers, also after it was
-//!   reopened.
+//! ```text
+//!   gateway                               OM
+//!   sequence 7, acknowledged 7   ---->    applies 7 and stores the reply, which is lost in transit
+//!   sequence 8, acknowledged 7   ---->    applies 8; keeps reply 7
+//!   sequence 7 (retry)           ---->    returns the stored reply 7
+//!   sequence 9, acknowledged 9   ---->    applies 9; may discard replies 7 and 8
+//! ```
 //!
-//! Not here: block ids on loan (see `loans`), who leads OM (see `failover`).
+//! A cancelled command counts as acknowledged, because it will never be retried. If a delayed copy
+//! of it arrives after OM has recorded that, OM rejects it.
+//!
+//! # Expiry
+//!
+//! The session is renewed every minute. OM ends it after ten minutes of silence, and reclaims the
+//! block IDs that were lent to it. A command that is rejected with `SessionEnded` runs once more in
+//! a new session. That is safe only if no earlier attempt was applied, so `failover` returns
+//! `Unknown` instead of `SessionEnded` whenever one may have been.
+//!
+//! Each OM group has its own sessions. The session with group 0 opens the others on demand and
+//! routes commands to them.
+//!
+//! Invariant: a sequence number identifies one command within its session. A reopened session has a
+//! new ID and starts its own sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,12 +58,12 @@ use crate::service::{CallError, OmService, call_om, wrong_reply};
 
 /// How often the session is renewed. OM ends a session that has been silent for ten times as long.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a gateway that stops waits for OM to end its session: about as long as an election. OM
-/// ends a silent session itself later.
+/// How long a stopping gateway waits for OM to end its session: about as long as an election.
+/// Otherwise the session expires later.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Maximum number of times that a command goes on to another group. A creation that races with
-/// another one goes to a group, back to group 0, and to the group that has won.
+/// Maximum number of redirects between groups for one command. A bucket creation that loses a race
+/// goes to one group, back to group 0, and then to the winner's group.
 const REDIRECTS_MAX: u32 = 5;
 
 /// Stands for a session that is not open yet, for example because OM's disk was full. Reads need no
@@ -86,8 +101,8 @@ impl SequenceNumbers {
 }
 
 impl Session {
-    /// Opens a session and renews it until it is dropped. `om` must find the leader and repeat
-    /// calls itself, as [`OmClient`](crate::failover::OmClient) does.
+    /// Opens a session and renews it until it is dropped. `om` must handle leader discovery and
+    /// retries, as [`OmClient`](crate::failover::OmClient) does.
     pub async fn open(om: Arc<dyn OmService>) -> Result<Arc<Self>, CallError> {
         Self::of_gateway(om, None, &Workers::default()).await
     }
@@ -155,10 +170,10 @@ impl Session {
         call_om(self.om.as_ref(), request)
     }
 
-    /// Runs one command, which `make` builds from its context.
+    /// Runs one command, which `make` builds from its session ID and sequence number.
     ///
     /// If OM has ended the session, a new one is opened and the command runs once more in it. A
-    /// commit of blocks is then refused with `NotOnLoan`, because the blocks were lent to the old
+    /// commit of blocks is then rejected with `NotOnLoan`, because the blocks were lent to the old
     /// session.
     pub async fn command<C: OmCall>(
         &self,
@@ -174,7 +189,8 @@ impl Session {
                 Route::Bucket(bucket) if !is_routed && bucket.id.group() != self.group => {
                     Err(Rejection::InGroup(bucket.id.group()).into())
                 }
-                // A lost answer would leave it unknown whether the command has had an effect.
+                // Open the session before sending. Otherwise a lost response would give `Unknown`
+                // for a command that cannot have been applied.
                 _ if id.number() == NOT_OPENED.0 => Err(Rejection::SessionEnded.into()),
                 _ => self.om.handle(request).await,
             };
@@ -194,10 +210,10 @@ impl Session {
         }
     }
 
-    /// Gives back block ids, and then staged blocks. OM ignores what the session does not have.
+    /// Releases block IDs, and then staged blocks. OM ignores any that the session does not own.
     ///
-    /// It tries for as long as the session lasts. Ids that stayed on loan would keep their blocks'
-    /// space for days, and their container from being converted or retired.
+    /// Retries for as long as the session lasts. IDs left on loan would hold their blocks' space
+    /// for days, and prevent their container from being converted or retired.
     pub async fn release(self: Arc<Self>, ids: Vec<BlockId>, staged: Option<WriteId>) {
         let owner = self.id();
 
@@ -235,7 +251,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the session, so that OM takes its loans back at once.
+    /// Ends the session, so that OM reclaims its loans immediately.
     pub async fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         self.further.lock().values().for_each(|it| it.is_closed.store(true, Ordering::Relaxed));
@@ -279,7 +295,7 @@ impl Session {
     }
 }
 
-/// A command's number. Dropping it marks the command as acknowledged, whether OM answered or not.
+/// A sequence number in flight. Dropping it acknowledges the command, whether or not OM responded.
 struct SequenceGuard<'s> {
     session: &'s Session,
     id: SessionId,
@@ -313,7 +329,7 @@ impl Drop for SequenceGuard<'_> {
 }
 
 async fn open_at(om: &dyn OmService, gateway: &Option<HostPort>) -> Result<SessionId, CallError> {
-    // The nonce identifies the new session, so that a repeat after a lost answer does not open a
+    // The nonce identifies the new session, so that a retry after a lost response does not open a
     // second one.
     call_om(om, OpenSession { nonce: wire::random::array(), gateway: gateway.clone() }).await
 }
@@ -338,7 +354,7 @@ impl Worker for SessionRenewal {
             return Ok(Progress::done(0));
         }
 
-        // Status reports a further group that is down.
+        // Ignore failures of the other groups, which `status` reports separately.
         let further = session.further();
         let (renewed, _) =
             join(session.renew(), join_all(further.iter().map(|it| it.renew()))).await;

@@ -1,10 +1,15 @@
-//! Ends the process when it would be wrong to continue.
+//! Stops a replica after an error that makes it unsafe to continue.
 //!
-//! After a failed write or sync it is unknown which bytes are on the disk, and raft-rs panics when
-//! its invariants are broken. In both cases it is right to replay what is durable. If only the
-//! thread ended, the server would stay up and answer nothing.
+//! After a failed write or sync, the contents of the disk are unknown. The same holds for the state
+//! in memory after raft-rs panics on a broken invariant. In both cases the safe recovery is to
+//! restart and replay the durable log. Ending only the failed thread would leave a server that is
+//! up but never responds.
+//!
+//! Inside a bulkhead (the isolated threads of one disk, see `platform::bulkhead`), an abort stops
+//! only that bulkhead. Otherwise it stops the process.
 
-/// Ends a replica that will not open again. Without a bulkhead, its node restarts to replace it.
+/// Stops a replica that cannot be opened again. Outside a bulkhead, the node restarts to replace
+/// it.
 pub fn end_replica(why: &str) -> ! {
     match platform::bulkhead::is_inside() {
         true => platform::abort::abort(why),

@@ -1,4 +1,4 @@
-//! The store's errors: of rows, of the state file as a whole, and of snapshots.
+//! Errors of row access, of the state file as a whole, and of snapshots.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,54 +12,55 @@ use crate::space::is_full;
 /// Reading or writing rows failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The row's checksum does not fit its bytes. A sole voter without a backup fails
-    /// what needs this row and goes on; a replica with peers stops and is replaced.
+    /// The row does not match its checksum. On a sole voter without a backup, only the requests
+    /// that need this row fail. A replica with peers stops and is replaced.
     #[error("row {} of table {table} is corrupt", hex_of(row_key))]
     Corrupt {
-        /// The table's name.
+        /// The name of the table that contains the row.
         table: &'static str,
-        /// The row's key.
+        /// The key as stored, which may itself be corrupt.
         row_key: Vec<u8>,
     },
     /// The state file failed. Nothing more may be written through this handle: the process aborts
     /// and replays.
     #[error("the state file failed")]
     Redb(#[source] Box<redb::Error>),
-    /// The replica has stopped and closed its state file. Calls and workers that outlast it get
-    /// this error, which is no fault.
+    /// The replica has stopped and closed its state file. This is expected for calls and workers
+    /// that outlive it.
     #[error("the replica has stopped")]
     Closed,
-    /// The log has a command or a feature level that this program does not know. The replica stops,
-    /// and nothing is changed.
+    /// The log contains a command or feature level that this version does not support. The replica
+    /// stops without changing anything.
     #[error(
         "entry {index} of the log needs a newer version of ferrozone: start this node with the \
          version that the others run"
     )]
     UnknownEntry {
-        /// The entry's index.
+        /// The log index of the unsupported entry.
         index: u64,
     },
-    /// The log has a command from before the baseline. The replica stops, and nothing is changed.
+    /// The log contains a command older than the oldest supported format
+    /// (`FeatureLevel::BASELINE`). The replica stops without changing anything.
     #[error("entry {index} of the log was written by a version before 0.4.0. {UPGRADE_ADVICE}")]
     ObsoleteEntry {
-        /// The entry's index.
+        /// The log index of the obsolete entry.
         index: u64,
     },
 }
 
 impl StoreError {
-    /// Returns what the caller of a service should do about this error.
+    /// Returns the RPC status that tells the service's caller whether to retry.
     pub fn status(&self) -> Status {
         match self {
             Self::Corrupt { .. } => Status::Corrupt,
-            // The disk may have failed, and then another voter soon leads. The call may have
+            // The disk may have failed, in which case another voter takes over. The call may have
             // committed a command before this read.
             Self::Redb(_) | Self::Closed => Status::Unknown,
             Self::UnknownEntry { .. } | Self::ObsoleteEntry { .. } => Status::Internal,
         }
     }
 
-    /// Returns whether the state file found no space on its disk.
+    /// Returns whether a write to the state file failed because the disk is full.
     pub fn is_full(&self) -> bool {
         let StoreError::Redb(cause) = self else { return false };
         matches!(&**cause, redb::Error::Io(cause) if is_full(cause))
@@ -81,7 +82,7 @@ impl<E: Into<redb::Error>> From<E> for StoreError {
     }
 }
 
-/// A state file could not be created or opened. The text says what the operator can do.
+/// A state file could not be created or opened. The message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
     /// The directory belongs to another cluster or replica.
@@ -97,20 +98,21 @@ pub enum StateFileError {
         /// Cluster and replica that were to be opened.
         expected: String,
     },
-    /// A file was written by another version of the program.
+    /// A file was written by a newer version of ferrozone.
     #[error(
         "{} has format {found}, but this version supports {known}: use the version that wrote it",
         path.display()
     )]
     Format {
-        /// The file.
+        /// The path of the incompatible file.
         path: PathBuf,
-        /// The version found.
+        /// The file's format version.
         found: u32,
-        /// The version this program writes.
+        /// The newest format that this version supports.
         known: u32,
     },
-    /// The state has rows, or the log has unapplied commands, from before the baseline.
+    /// The state has rows, or the log has unapplied commands, in a format older than
+    /// `FeatureLevel::BASELINE`.
     #[error(
         "{} was written by a version before 0.4.0, which this version cannot read. No data was \
          changed. {UPGRADE_ADVICE}",
@@ -120,7 +122,7 @@ pub enum StateFileError {
         /// The replica's directory.
         dir: PathBuf,
     },
-    /// The state has tables that this program does not know.
+    /// The state's tables differ from those that this version defines at its feature level.
     #[error(
         "{} has tables {found:?}, and this version does not know all of them: use the version \
          that wrote it",
@@ -129,7 +131,7 @@ pub enum StateFileError {
     Tables {
         /// The state file.
         path: PathBuf,
-        /// Its tables.
+        /// The table names recorded in the file.
         found: Vec<String>,
     },
     /// A file is damaged or contradicts another one.
@@ -137,9 +139,9 @@ pub enum StateFileError {
     Damaged {
         /// The group's directory.
         dir: PathBuf,
-        /// The file.
+        /// The path of the corrupt file.
         path: PathBuf,
-        /// What was found.
+        /// A description of the corruption, for the operator.
         what: String,
     },
     /// There is no space to replay or to start.
@@ -148,14 +150,14 @@ pub enum StateFileError {
         /// The group's directory.
         dir: PathBuf,
     },
-    /// The operating system failed.
+    /// A file operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation, as a verb that completes "cannot ...".
         action: &'static str,
-        /// The file.
+        /// The file or directory that it was applied to.
         path: PathBuf,
-        /// The cause.
+        /// The error from the operating system.
         #[source]
         source: std::io::Error,
     },
@@ -176,34 +178,34 @@ pub(crate) fn io_error(
     }
 }
 
-/// What to do about a store from before the baseline.
+/// Advice for the operator of a store whose format is too old.
 pub const UPGRADE_ADVICE: &str = "Start version 0.4.0 (commit 58d8df6c) once on all nodes of the \
     store, wait until it is ready, and then start this version";
 
-/// What to do about damaged rows in a state that is in use.
+/// Advice for the operator when a running replica has corrupt rows.
 pub(crate) const ADVICE_FOR_ROWS: &str = "If it has peers, it is replaced. Otherwise `ferrozone \
     admin damage` lists the keys that cannot be read, and `ferrozone admin delete-damaged` \
     deletes one. To roll back to a backup instead, see docs/recovery.md";
 
-/// What to do about a replica that cannot be opened.
+/// Advice for the operator when a replica cannot be opened.
 pub const ADVICE: &str = "If a majority of the other replicas works, it is replaced. Otherwise `ferrozone recover` \
      shows what can be restored (docs/recovery.md)";
 
-/// A snapshot could not be made, sent or taken in.
+/// A snapshot could not be created, sent or received.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The stream is not what was sent, or ends early. Nothing of it is kept. It may be sent again.
+    /// The stream is corrupt or truncated. The receiver discards it, and the sender may retry.
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
-    /// Another version of the program made it.
+    /// A newer version of ferrozone created the snapshot.
     #[error("the snapshot has format {found}, but this version supports {known}")]
     Format {
-        /// The version found.
+        /// The snapshot's feature level.
         found: u32,
-        /// The version this program knows.
+        /// The newest feature level that this version supports.
         known: u32,
     },
-    /// It is below the baseline.
+    /// The snapshot's format is older than `FeatureLevel::BASELINE`.
     #[error(
         "it holds metadata in the format of a version before 0.4.0. Restore it with version 0.4.0 \
          (commit 58d8df6c), and start that version once"
@@ -212,20 +214,20 @@ pub enum SnapshotError {
     /// It belongs to another cluster.
     #[error("the snapshot is of cluster {found}")]
     Foreign {
-        /// The cluster that it belongs to.
+        /// The cluster ID in the snapshot's header.
         found: uuid::Uuid,
     },
-    /// It holds tables this program does not know.
+    /// The snapshot has tables that this version does not know.
     #[error("the snapshot has tables {found:?}, which this version does not know")]
     Tables {
-        /// Its tables.
+        /// The table names in the snapshot's header.
         found: Vec<String>,
     },
     /// Another snapshot is being received.
     #[error("another snapshot is being received")]
     Busy,
-    /// Commands wrote so much while the state was read that the reading was given up, to free the
-    /// pages that it kept.
+    /// The read was cancelled to release its pinned pages, because concurrent writes were about to
+    /// fill the disk.
     #[error(
         "reading {} was cancelled, because concurrent changes used {} MiB, more than is free on \
          its disk: free space there, or try again when there are fewer writes",
@@ -244,10 +246,10 @@ pub enum SnapshotError {
         /// The new state file.
         path: PathBuf,
     },
-    /// The reader of the stream has stopped taking it.
+    /// The receiver has not accepted any data for 60 seconds.
     #[error("the receiver made no progress for a minute")]
     ReaderStalled,
-    /// A step of the reading panicked, or its runtime has ended.
+    /// A read task panicked, or its runtime has shut down.
     #[error("a read has died")]
     Died,
     /// A page of the state that is being read is damaged or unreadable.
@@ -257,10 +259,10 @@ pub enum SnapshotError {
         dir: PathBuf,
         /// The state file.
         path: PathBuf,
-        /// What was found.
+        /// A description of the corruption or read error, for the operator.
         what: String,
     },
-    /// A row of the state that is being read does not fit its checksum.
+    /// A row of the source state does not match its checksum.
     #[error("{} is damaged: {row}", path.display())]
     DamagedRow {
         /// The state file.
@@ -268,14 +270,14 @@ pub enum SnapshotError {
         /// The row, as a [`StoreError::Corrupt`].
         row: StoreError,
     },
-    /// The rows do not give the hash that is stored with them. This database is wrong and must not
-    /// spread.
+    /// The rows do not add up to the stored state hash. This database is wrong and must not be
+    /// copied to a peer or a backup.
     #[error("the rows of this replica do not match their hash")]
     HashMismatch,
     /// A row cannot be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The new file cannot be made or put in its place.
+    /// The new state file cannot be created or renamed.
     #[error(transparent)]
     File(#[from] StateFileError),
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 
-/// Opens a file whose bytes up to `end` will be trusted. After a failed fsync, the page cache may
-/// show bytes that never reached the disk. So the cache is written out and dropped first.
+/// Opens a file so that reads of its first `end` bytes return what is on the disk. After a failed
+/// fsync, the page cache may hold bytes that were never written, so it is flushed and dropped
+/// first.
 pub fn open_as_stored(disk: &dyn DiskIo, name: &str, end: u64) -> io::Result<Arc<dyn BlockFile>> {
     let file = disk.open(name, OpenMode::Existing)?;
     file.sync_all()?;

@@ -1,19 +1,23 @@
-//! What happens after a page of a state file was found damaged.
+//! The response to corruption in the state file.
 //!
-//! A sole voter with a backup rebuilds the file (see `protection`). For all others:
+//! Stopping on every checksum error would let one corrupt row take down a store that has no other
+//! copy of its metadata. Ignoring errors would return wrong data. So the response depends on what
+//! is corrupt. A sole voter with a backup always rebuilds the file (see `protection`). All other
+//! replicas follow this table:
 //!
-//! | what is damaged | while the state is opened | while it is in use |
+//! | problem | during startup | while running |
 //! | --- | --- | --- |
-//! | rows | it is opened | what needs a damaged row fails; a replica with peers is rebuilt |
-//! | anything else | the start is refused | the process ends, and the next start is refused |
-//! | a read fails | the start is refused | the process ends, and the next start tries again |
+//! | corrupt rows | the state opens | reads of them fail; a replica with peers is replaced |
+//! | other corruption | startup fails | the replica stops, and the next startup fails |
+//! | a read error | startup fails | the replica stops, and the next startup tries again |
 //!
-//! A marker makes the next start read the whole file. Without it, a page that only some requests need
-//! would end the process again and again.
+//! Corruption also leaves a marker file, which makes the next startup verify the whole state file.
+//! Without it, a corrupt page that few requests touch would cause a crash loop: the replica would
+//! start, serve until it read that page, and stop again.
 //!
-//! The damage may be in a row's key. Then a lookup of the right key finds nothing, although the row
-//! is there. So once there are damaged rows, a lookup that finds nothing also checks
-//! whether a corrupt row may have had that key (see `rows`).
+//! Corruption may change a row's key, so that a lookup of the original key finds nothing. Once any
+//! corrupt row is known, a lookup that misses therefore also checks whether a corrupt row may have
+//! had that key (see `rows::corrupt_keys`).
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -29,10 +33,10 @@ use platform::fence::OutOfService;
 use crate::error::{ADVICE, ADVICE_FOR_ROWS};
 use crate::protection::Protection;
 
-/// The marker that the state file has been damaged.
+/// The marker file that makes the next startup verify the whole state file.
 const STATE_DAMAGED: &str = "state.damaged";
 
-/// Maximum number of damaged rows that a scrub names.
+/// Maximum number of corrupt rows that a scrub reports.
 const NAMED_ROWS_MAX: usize = 10_000;
 
 /// Whether a state file is in use and whether it is damaged.
@@ -42,13 +46,14 @@ pub struct StateHealth {
     disk: Arc<dyn DiskIo>,
     in_use: AtomicBool,
     has_damaged_rows: AtomicBool,
-    /// Whether a scrub should find out now what is damaged.
+    /// Whether a scrub should start now to find the extent of the corruption.
     is_scrub_wanted: AtomicBool,
-    /// The tables and keys of the damaged rows that a scrub has found, until the service takes them.
+    /// The tables and keys of the damaged rows that a scrub has found, until the service takes
+    /// them.
     named_rows: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
     /// The first read that has failed.
     failed_read: OnceLock<String>,
-    /// Set once the group runs.
+    /// Set once the Raft group is running.
     protection: OnceLock<Arc<Protection>>,
 }
 
@@ -67,7 +72,7 @@ impl StateHealth {
         }
     }
 
-    /// Reports all further damage to `protection` first.
+    /// Reports all further corruption to `protection` first, so that it can trigger a rebuild.
     pub fn protect(&self, protection: &Arc<Protection>) {
         let _ = self.protection.set(Arc::clone(protection));
     }
@@ -84,7 +89,8 @@ impl StateHealth {
         Ok(disk.list()?.iter().any(|name| name == STATE_DAMAGED))
     }
 
-    /// Notes that the state is open. From here on, damage can no longer refuse the start.
+    /// Marks the end of startup. From now on, corruption stops the replica instead of failing
+    /// `open`.
     pub fn begin_use(&self) {
         self.in_use.store(true, Ordering::Release);
         if self.has_damaged_rows() {
@@ -95,12 +101,12 @@ impl StateHealth {
         }
     }
 
-    /// Returns whether a row that is not found must be looked for twice.
+    /// Returns whether corrupt rows are known, so that a lookup that misses must also check them.
     pub fn has_damaged_rows(&self) -> bool {
         self.has_damaged_rows.load(Ordering::Relaxed)
     }
 
-    /// Forgets the damage if all rows were read and are right, or remembers it.
+    /// Records the result of verifying all rows. If they are intact, removes the marker file.
     pub fn settle(&self, are_rows_intact: bool) -> io::Result<()> {
         self.has_damaged_rows.store(!are_rows_intact, Ordering::Relaxed);
         if are_rows_intact {
@@ -114,7 +120,7 @@ impl StateHealth {
     pub fn found_damaged_rows(&self, damage: &dyn Display) {
         self.rebuild_if_protected(damage);
         if !self.has_damaged_rows.swap(true, Ordering::Relaxed) {
-            // While the state is opened, it is not known yet whether it will be rebuilt.
+            // During startup, it is not yet known whether the state will be rebuilt.
             if self.in_use.load(Ordering::Acquire) {
                 self.log_damaged_rows(damage);
             }
@@ -123,7 +129,7 @@ impl StateHealth {
         }
     }
 
-    /// Has a scrub begin soon.
+    /// Asks the scrubber to start a scrub soon.
     pub fn request_scrub(&self) {
         self.is_scrub_wanted.store(true, Ordering::Relaxed);
     }
@@ -156,7 +162,8 @@ impl StateHealth {
         );
     }
 
-    /// Reports other damage. Ends the process if the state is in use.
+    /// Reports a corrupt page whose damage is not confined to rows. Stops the replica if it is
+    /// running.
     pub fn found_damage(&self, damage: DamagedPage) {
         if !self.in_use.load(Ordering::Acquire) {
             return;
@@ -183,8 +190,8 @@ impl StateHealth {
         let _ = self.failed_read.set(what);
     }
 
-    /// Ends the process if a read has failed. redb refuses all later ones, so a leader would go on
-    /// leading without answering.
+    /// Stops the replica if a read has failed. redb rejects all reads after that, so a leader would
+    /// keep its leadership without serving anything.
     pub fn end_after_failed_read(&self) {
         let Some(what) = self.failed_read.get() else { return };
         let dir = self.disk.name();

@@ -1,23 +1,22 @@
-//! Small text files by which one start of a replica tells the next one about damage and scrubs.
+//! Marker files, in which a replica records corruption and scrubs for its next startup.
 //!
 //! ```text
-//!  DIR/rebuild.wanted   the state was found damaged while it was in use
-//!  DIR/rebuild.done     how often the state was rebuilt, and when last
-//!  DIR/replay.blocked   an entry of the replay needs a damaged row, and there is no backup
-//!  DIR/scrub.done       when the last complete scrub began, and when it ended if it found no damage
+//!  DIR/rebuild.wanted   corruption was found while the state was in use
+//!  DIR/rebuild.done     the number of rebuilds, and the time of the last one
+//!  DIR/replay.blocked   a log entry needs a corrupt row, and there is no backup
+//!  DIR/scrub.done       when the last complete scrub started, and when it ended if it was clean
 //! ```
 //!
-//! Each has two numbers in its first line and a reason for people in its second. A marker that a
-//! crash left empty, or that is damaged itself, reads as zeros.
-//!
-//! Not here: what is done about them (see `protection`, `consensus::group::prepare`).
+//! The first line of each holds two numbers, and the second a human-readable reason. A marker that
+//! is corrupt, or that a crash left empty, reads as zeros. `protection` and
+//! `consensus::group::prepare` act on the markers.
 
 use std::io;
 
 use platform::disk::{DiskIo, OpenMode};
 
-/// Asks the next start to rebuild the state. Its first number counts the rebuilds in a row that did
-/// not help.
+/// Asks the next startup to rebuild the state. Its first number counts consecutive rebuilds after
+/// which corruption recurred.
 pub const REBUILD_WANTED: &str = "rebuild.wanted";
 
 /// Holds the number of rebuilds and the time of the last one.
@@ -33,7 +32,7 @@ pub const SCRUB_DONE: &str = "scrub.done";
 /// The maximum number of bytes of a marker that are read.
 const MARKER_BYTES_MAX: usize = 4096;
 
-/// The content of a marker.
+/// The contents of a marker file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Marker {
     /// Their meaning depends on the file. See the constants for the file names.
@@ -43,7 +42,7 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// Returns the marker of this name, if there is one.
+    /// Reads the marker file `name`. Returns `None` if it does not exist.
     pub fn read(disk: &dyn DiskIo, name: &str) -> io::Result<Option<Marker>> {
         let file = match disk.open(name, OpenMode::Existing) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -1,13 +1,19 @@
-//! Whether a sole voter can rebuild its state file, and what happens when that file is damaged.
+//! Tracks whether a sole voter can rebuild its state file, and triggers that rebuild.
 //!
-//! A sole voter has no peer that could give it a snapshot. So its node keeps an automatic backup
-//! (see `consensus::backup`). A reader that meets damage ends the process (see `health`), and the next
-//! start rebuilds the state (see `consensus::group::rebuild`).
+//! A replica with peers recovers from corruption by receiving a snapshot. The only voter of a group
+//! cannot, so its node keeps an automatic backup: a snapshot and the log entries after it (see
+//! `consensus::backup`). When a reader finds corruption, this module writes a marker and stops the
+//! replica, and the next startup rebuilds the state (see `consensus::group::rebuild`).
 //!
-//! Invariants:
-//! * While there is a backup, nothing goes on after it has met damage. So the rows depend on the log
-//!   alone, and a rebuild gives the same rows.
-//! * A backup never follows the log past a command that failed for a damaged row.
+//! A rebuild is correct only if replaying the log gives the same rows as before. Suppose that a
+//! command fails because it reads a corrupt row, and the replica continues. On the intact rows of
+//! the backup, the same command would succeed, and the rebuilt state would contradict what the
+//! client was told. Two invariants prevent this:
+//!
+//! * While a usable backup exists, no thread continues after it finds corruption. So the rows
+//!   depend only on the log.
+//! * A backup never replays the log past a command that failed on a corrupt row. It needs a new
+//!   snapshot first.
 
 use std::sync::Arc;
 
@@ -20,10 +26,10 @@ use wire::cluster::recovery::BackupStatus;
 
 use crate::marker::{Marker, REBUILD_WANTED};
 
-/// A rebuild has helped if no damage is found for this many nanoseconds after it.
+/// A rebuild counts as successful if no corruption is found for this many nanoseconds after it.
 const REBUILD_PROVEN_NS: u64 = 600 * 1_000_000_000;
 
-/// The protection of one replica's state file.
+/// Whether one replica's state file can be rebuilt from a backup, and the history of its rebuilds.
 #[derive(Debug)]
 pub struct Protection {
     group: String,
@@ -40,9 +46,9 @@ struct ProtectionStatus {
     taken_ms: Option<UnixMs>,
     /// A rebuild needs a snapshot that holds this entry.
     snapshot_index_min: u64,
-    /// Whether damage was met that no rebuild has repaired.
+    /// Whether corruption was found that no rebuild has repaired.
     is_damaged: bool,
-    /// The number of rebuilds in a row that are not known to have helped, and when the last ended.
+    /// The number of consecutive rebuilds not yet known to be successful, and when the last ended.
     unproven_rebuilds: (u64, u64),
     /// The number of all rebuilds, and the time of the last.
     rebuilds: [u64; 2],
@@ -50,7 +56,8 @@ struct ProtectionStatus {
 }
 
 impl Protection {
-    /// Creates the protection of a replica that starts.
+    /// Creates the state at startup. `rebuilds` holds the numbers of the `REBUILD_DONE` marker, and
+    /// `unproven_rebuilds` counts the consecutive rebuilds that are not known to be successful.
     pub fn new(
         group: &str,
         disk: &Arc<dyn DiskIo>,
@@ -75,7 +82,7 @@ impl Protection {
         Self { group: group.to_owned(), disk: Arc::clone(disk), status: Mutex::new(status), gauge }
     }
 
-    /// Returns what operators see of it.
+    /// Returns the status for operators. `is_alone` is true for a sole voter.
     pub fn info(&self, is_alone: bool) -> ProtectionInfo {
         let status = self.status.lock();
         let [rebuilds, rebuilt_ms] = status.rebuilds;
@@ -88,12 +95,12 @@ impl Protection {
         }
     }
 
-    /// Returns whether damage was met that no rebuild has repaired.
+    /// Returns whether corruption was found that no rebuild has repaired.
     pub fn is_damaged(&self) -> bool {
         self.status.lock().is_damaged
     }
 
-    /// Takes over what the node says about the backup for rebuilds.
+    /// Updates the status from that of the backup that a rebuild would use.
     pub fn set_backup(&self, backup: Option<&BackupStatus>) {
         let mut status = self.status.lock();
         let is_new_enough = backup.is_some_and(|it| it.snapshot_index >= status.snapshot_index_min);
@@ -118,7 +125,7 @@ impl Protection {
         self.gauge.set(0.0);
     }
 
-    /// Returns whether the entries after a snapshot give the present rows again.
+    /// Returns whether replaying the log on a snapshot at this index reproduces the current rows.
     pub fn is_replayable_after(&self, snapshot_index: u64) -> bool {
         snapshot_index >= self.status.lock().snapshot_index_min
     }
@@ -139,7 +146,8 @@ impl Protection {
     /// Reports that the state file is damaged. If there is a backup, the process ends so that its
     /// next start rebuilds the state. Otherwise this returns.
     pub fn found_damage(&self, what: &dyn std::fmt::Display) {
-        // The lock stays held to the end, so that no other thread goes on after damage either.
+        // The lock is never released on the restart path, which blocks other threads that find
+        // corruption.
         let mut status = self.status.lock();
         if status.state != ProtectionState::On {
             (status.state, status.is_damaged) = (ProtectionState::Damaged, true);
@@ -159,7 +167,7 @@ impl Protection {
 
         let why = format!("{}: {what}", self.group);
         if let Err(error) = marker.write(&*self.disk, REBUILD_WANTED) {
-            // Without the marker, the next start would only meet the damage again.
+            // Without the marker, a restart would only hit the same corruption again.
             tracing::error!(group = %self.group, %error, "could not request the rebuild");
             platform::abort::abort(&why);
         }

@@ -1,20 +1,20 @@
-//! Space on the disk: what is refused when it runs out, so that deleting still works.
+//! Reserves disk space so that deletes still work when the disk is full.
 //!
-//! A full service must still read and delete, and deleting writes too: a log entry and rows of the
-//! state. The log keeps a spare segment for that (see `consensus::log`). The state file grows in pieces that
-//! are allocated before they are written. If the file system has nothing left, a *reserve* file is
-//! shortened to make space for them:
+//! Deleting an object needs space too, for a log entry and for new pages in the state file. A store
+//! that used its last byte could therefore never free any. The log keeps a spare segment for this
+//! case (see `consensus::log`), and the state file has a preallocated *reserve* file. When the
+//! state file cannot allocate more blocks, the reserve is truncated to make space.
 //!
-//! ```text
-//!  free bytes     >= disk_free_min and reserve whole     everything passes
-//!                 less, reserve at least half            only commands that free space
-//!                 reserve less than half                 nothing; reads go on
-//! ```
+//! Admission control (`consensus::driver`) rejects commands in two stages:
 //!
-//! The lower half of the reserve is for rows of commands that were already accepted, because the
-//! state file's writes wait in its cache. The reserve is filled up again as soon as there is space.
+//! | condition | accepted commands |
+//! | --- | --- |
+//! | at least `disk_free_min` is free, and the reserve is fully allocated | all |
+//! | otherwise, while at least half of the reserve is left | only those that free space |
+//! | less than half of the reserve is left | none; reads still work |
 //!
-//! Not here: who asks (see `consensus::driver`).
+//! The lower half of the reserve is for commands that were already accepted, whose writes may still
+//! be in the state file's cache. The reserve is refilled as soon as there is space.
 
 use std::io;
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use platform::disk::{BlockFile, DiskIo, OpenMode};
 
-/// The reserve's file.
+/// The name of the reserve file in a replica's directory.
 pub const RESERVE: &str = "reserve";
 
-/// Which commands the disk has space for, most first.
+/// Which commands the disk has space for, ordered from most to least permissive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Admission {
     /// Every command is accepted.
@@ -38,7 +38,7 @@ pub enum Admission {
 }
 
 impl Admission {
-    /// Encodes it for peers.
+    /// Returns the byte that represents this level in packets to peers.
     pub fn to_wire(self) -> u8 {
         match self {
             Admission::All => 0,
@@ -86,8 +86,8 @@ impl SpaceReserve {
         Ok(reserve)
     }
 
-    /// Checks the disk and returns which commands may pass and how many bytes are free. Refills the
-    /// reserve if that leaves `free_min` bytes.
+    /// Returns which commands may be accepted, and the free space in bytes. Refills the reserve
+    /// first if that leaves at least `free_min` bytes free.
     pub fn admission(&self, free_min: u64) -> io::Result<(Admission, u64)> {
         self.refill(free_min)?;
         let (left, free) = (self.left.load(Ordering::Acquire), self.free()?);

@@ -1,4 +1,4 @@
-//! The store's own table, which records whose rows these are and how far the log is applied.
+//! The store's own table: which replica the store belongs to, and how far the log is applied.
 //!
 //! After a crash, replay must resume exactly where the stored rows end. So the applied index, the
 //! state hash and the membership are themselves a row, written in the same transaction as the rows
@@ -15,7 +15,7 @@ use wire::message_pack;
 use crate::error::StoreError;
 use crate::table::{seal_row, unseal_row};
 
-/// The table of this module. No table of a state machine may have this name.
+/// The store's own table. A state machine must not use this name.
 pub(crate) const CONSENSUS: TableDefinition<'static, &'static [u8], &'static [u8]> =
     TableDefinition::new("consensus");
 pub(crate) const CONSENSUS_NAME: &str = "consensus";
@@ -37,7 +37,7 @@ impl std::fmt::Display for ReplicaIdentity {
     }
 }
 
-/// The Raft IDs of a group's members, by role. It mirrors raft-rs's `MemberRoles`.
+/// The Raft IDs of a group's members, by role. It mirrors raft-rs's `ConfState`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberRoles {
     /// The voters. During joint consensus, those of the new configuration.
@@ -192,8 +192,8 @@ pub(crate) fn put_row(
     Ok(())
 }
 
-/// Returns whether this program can use a state or a snapshot with this level and state hash,
-/// unless the level is too new. At the initial level it must have no rows.
+/// Returns whether a state or snapshot is new enough for this version. One at the initial feature
+/// level qualifies only if it has no rows. The upper limit is checked elsewhere.
 pub(crate) fn is_recent_enough(level: FeatureLevel, state_hash: u128) -> bool {
     level >= FeatureLevel::BASELINE || (level == FeatureLevel::INITIAL && state_hash == 0)
 }

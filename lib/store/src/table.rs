@@ -31,8 +31,8 @@ impl Table {
         Table { index, name, since: FeatureLevel::INITIAL }
     }
 
-    /// Returns it as a table that a feature level adds. Below that level no file or snapshot names
-    /// it, because the program of the level before would refuse them.
+    /// Marks the table as introduced by a feature level. Below that level, files and snapshots omit
+    /// it, because the previous version would reject an unknown table.
     pub const fn since(self, level: FeatureLevel) -> Table {
         Table { since: level, ..self }
     }
@@ -43,7 +43,7 @@ impl Table {
         existing.map(|table| table.name.to_owned()).collect()
     }
 
-    /// Its name.
+    /// Returns the name, which is stored in the file and covered by each row's checksum.
     pub const fn name(&self) -> &'static str {
         self.name
     }
@@ -62,7 +62,7 @@ impl Table {
     }
 }
 
-/// Asserts that each table stands at the position it names.
+/// Panics unless each table's index equals its position in `tables`.
 pub fn check_tables(tables: &[Table]) {
     for (position, table) in tables.iter().enumerate() {
         assert_eq!(table.index, position, "table {} must stand at its index", table.name);
@@ -105,7 +105,7 @@ pub(crate) fn seal_row_into(stored: &mut Vec<u8>, table: &str, row_key: &[u8], v
     stored.extend_from_slice(value);
 }
 
-/// Removes the checksum from a stored value. Returns `None` if it does not fit.
+/// Verifies and strips the checksum of a stored value. Returns `None` on a mismatch.
 pub(crate) fn unseal_row<'v>(table: &str, row_key: &[u8], stored: &'v [u8]) -> Option<&'v [u8]> {
     let (crc, value) = stored.split_first_chunk()?;
     (row_crc(table, row_key, value) == *crc).then_some(value)

@@ -1,7 +1,7 @@
 //! How messages between nodes become bytes.
 //!
 //! serde's code is generic, so the compiler generates it again in each crate that calls it. For the
-//! messages that would be as much code as everything else in the crate `client`. The functions of
+//! messages that would be as much code as everything else in the crate `rpc`. The functions of
 //! [`Message`] are not generic, so they are compiled only once, in this crate.
 //!
 //! Not here: the encoding itself ([`crate::message_pack`]), signatures and lengths of messages

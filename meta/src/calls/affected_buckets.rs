@@ -1,6 +1,8 @@
-//! Finds the buckets that a recovery of one OM group has left at odds with the others.
+//! Lists the buckets that are inconsistent with group 0 after an OM group was restored.
 //!
-//! Not here: renaming a bucket whose name is taken, which the group's report to group 0 does.
+//! Groups are restored independently, so a bucket may refer to an account or an encryption key that
+//! group 0 no longer has, or may have lost its name to a newer bucket (see `directory`). Operators
+//! see this list before they confirm the restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -39,7 +41,7 @@ pub(super) async fn describe(om: &Om) -> Result<Vec<String>, CallError> {
     };
     add(&renamed, "was renamed and blocked, because a newer bucket has its name");
 
-    // The buckets of group 0 go back in time together with the accounts and keys.
+    // The buckets of group 0 are rolled back together with the accounts and keys.
     if let Some(first) = &om.config().first_group {
         for accounts in Vec::from_iter(&by_account).chunks(ACCOUNTS_PER_CALL) {
             let names = accounts.iter().map(|it| UserName::Id(UserId(it.0.clone()))).collect();

@@ -1,4 +1,4 @@
-//! Creates and deletes a bucket, and reads it, its configurations and its quota.
+//! Handlers that create, delete and read buckets, read their configuration, and check quotas.
 
 use rpc::service::CallError;
 use serde_bytes::ByteBuf;
@@ -64,7 +64,7 @@ impl Handle for GetBucket {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<BucketInfo, CallError> {
         let read = || om.read(|view| bucket::get(view, view.current()?, &self));
         match read().await {
-            // The directory has the name, so the bucket is probably being created.
+            // The directory has the name, so the bucket is probably being created. Wait for that.
             Err(CallError::Rejected(Rejection::NoSuchBucket)) if !om.config().group.is_first() => {
                 drop(memory.directory.lock().await);
                 read().await

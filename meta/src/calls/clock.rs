@@ -1,11 +1,10 @@
-//! Tells operators which times disagree with the leader's clock, and whether anything waits for a
-//! confirmation. Also takes that confirmation.
+//! Reports clock problems to operators, and handles their confirmation of the time.
 //!
-//! A single server that was off for the night does not believe its clock. That deserves a warning
-//! only if a retention has ended or a lifecycle rule has become due in the time that is in doubt.
-//! The search for one is bounded, and if it does not finish, it assumes that there is one.
-//!
-//! Not here: the words of the warnings (admin).
+//! A single server that was switched off overnight does not trust its wall clock, so the clock for
+//! object locks and lifecycle rules lags until an operator confirms the time (see `lock_clock`). A
+//! warning every morning would be noise. The lag matters only if a retention or a snapshot expires,
+//! or a lifecycle rule becomes due, between the times of the two clocks. This module searches for
+//! such a case. The search is bounded, and if it reaches a limit, it assumes that one exists.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -36,9 +35,9 @@ use crate::state::objects::schema::{KEY, KeyRow, SearchPlace, VERSION, VersionRo
 use crate::state::snapshots::snapshot_schedule;
 use crate::state::{RowsExt, end_of};
 
-/// Maximum number of rows that are read in the search. Status is asked often.
+/// Maximum number of rows that the search reads. Status is requested often.
 const ROWS_MAX: usize = 10_000;
-/// The longest time for that, because status must answer in time on a cold hard disk too.
+/// Time limit of the search, so that status responds in time even on a hard disk with a cold cache.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl Handle for ConfirmTime {
@@ -66,7 +65,7 @@ pub(crate) fn report(
     let stamp = lock_clock.stamp(clock::steady_ns(), false, || has_peers);
     let floors = stamp.floors;
     let times = match view.row::<ClockRow>(META, META_CLOCK) {
-        // Status must still answer. It names damaged rows elsewhere.
+        // Status must still work. It reports damaged rows elsewhere.
         Err(StoreError::Corrupt { .. }) => ClockRow::default(),
         row => row?.unwrap_or_default(),
     };
@@ -109,7 +108,7 @@ pub(crate) fn awaits_confirmation(
     })
 }
 
-/// Whether `holds` is true for some bucket, or meets damage and cannot tell.
+/// Whether `holds` is true for any bucket. A damaged row that it reads counts as true.
 fn any_bucket(
     view: &ReadView,
     mut holds: impl FnMut(BucketRow) -> Result<bool, StoreError>,

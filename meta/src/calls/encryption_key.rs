@@ -1,8 +1,9 @@
-//! The built-in key service: seals and opens data keys for gateways, and manages the encryption
-//! keys.
+//! The built-in key management service (KMS).
 //!
-//! Not here: encryption of objects (gateway), sealing itself (see `seal`), rows (see
-//! `state::encryption_key`).
+//! A gateway encrypts each object with a random *data key*. These handlers encrypt ("seal") and
+//! decrypt ("open") data keys with named encryption keys, whose material never leaves OM. They also
+//! create, rotate, disable and list those keys. The cryptography is in `seal`, and the rows are in
+//! `state::credentials::encryption_key`.
 
 use rpc::service::CallError;
 use serde_bytes::ByteBuf;
@@ -45,7 +46,7 @@ pub(super) async fn create_default_key(om: &Om, memory: &LeaderMemory) -> Result
     }
 }
 
-/// Seals a data key by the current version of an encryption key.
+/// Seals a data key with the current version of an encryption key.
 pub(super) fn seal(
     om: &Om,
     key: &str,
@@ -68,7 +69,7 @@ impl Handle for OpenDataKey {
     }
 }
 
-/// Opens a data key by the version that has sealed it.
+/// Opens a data key with the version of the encryption key that sealed it.
 pub(super) fn open(
     om: &Om,
     call: &OpenDataKey,
@@ -77,7 +78,8 @@ pub(super) fn open(
     let malformed = || Failure::new(Status::Internal, "a sealed data key is too short");
     let (index, sealed) = call.sealed.split_first_chunk().ok_or_else(malformed)?;
 
-    // A recovery may have moved the version. Sealing is authenticated, so no other one opens it.
+    // A recovery may have changed the version's index, so fall back to trying all. This is safe
+    // because the encryption is authenticated.
     let named = row.versions.get(u32::from_be_bytes(*index) as usize);
     let mut versions = named.into_iter().chain(&row.versions);
     match versions.find_map(|version| om.cipher().open_data_key(&call.key, version, sealed)) {

@@ -1,4 +1,5 @@
-//! Calls about OM's Raft group.
+//! Handlers for OM's Raft group: membership, leadership, feature level, and the calls for backups
+//! and rollback detection.
 
 use consensus::GroupService;
 use rpc::service::CallError;

@@ -1,7 +1,8 @@
-//! Accounts, IAM entities and temporary credentials. The leader seals new secrets, draws the seed
-//! of new ids, and logs who has changed what.
+//! Handlers for accounts, IAM entities and temporary credentials.
 //!
-//! Not here: the rows and their rules (see `state::iam`), permission (gateway, admin API).
+//! They do what the deterministic state machine cannot: encrypt new secrets, draw the random seed
+//! for new ids, and write who changed what to the server's log. The rows and their rules are in
+//! `state::iam`. The gateway or the admin API has already authorized the caller.
 
 use std::sync::Arc;
 
@@ -32,8 +33,9 @@ use crate::state::{RowsExt, StateError};
 const ACCESS_KEY_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
 /// The lengths that an imported secret may have.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 8..=256;
-/// Maximum number of times that a change is reviewed. A review is outdated only by the command of an
-/// earlier leader, or of a caller who has hung up.
+/// Maximum number of attempts to review and propose a change. Changes are serialized per account,
+/// so a review becomes stale only through a command of an earlier leader, or of a caller that has
+/// disconnected.
 const REVIEWS_MAX: usize = 4;
 
 impl Handle for ListAccounts {
@@ -43,8 +45,8 @@ impl Handle for ListAccounts {
 }
 
 impl Om {
-    /// Reads the entities of the account with this twelve-digit id on a blocking thread. Its reads
-    /// take turns, so that it keeps at most one thread busy.
+    /// Reads the entities of the account with this twelve-digit id on a blocking thread. An
+    /// account's reads are serialized, so that it occupies at most one thread.
     pub(super) async fn read_in_turn<T: Send + 'static>(
         &self,
         memory: &LeaderMemory,
@@ -52,7 +54,7 @@ impl Om {
         account: &str,
         read: impl FnOnce(&ReadView) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, CallError> {
-        // The thread keeps the turn, because it goes on if the caller hangs up.
+        // The thread owns the guard, because it keeps running if the caller disconnects.
         let turn = memory.iam_reads.wait(account).await?;
         self.read_apart(view, move |view| {
             let _turn = turn;
@@ -180,7 +182,8 @@ impl Handle for ChangeEntities {
     }
 }
 
-/// Does the reads that would delay other commands in apply, and then logs the change.
+/// Does the expensive checks of a change on a view, where they delay no other command, and then
+/// proposes the change with their result.
 async fn review_and_propose(
     om: &Om,
     memory: &LeaderMemory,
@@ -190,7 +193,7 @@ async fn review_and_propose(
     let turn = Arc::new(memory.iam_changes.wait(&account_id(&request.account.0)).await?);
 
     for _ in 0..REVIEWS_MAX {
-        // The thread keeps the turn, because it goes on if the caller hangs up.
+        // The thread owns the guard, because it keeps running if the caller disconnects.
         let (turn, request, seed) = (turn.clone(), request.clone(), wire::random::array());
         let review = move |view: &ReadView| {
             let _turn = turn;
@@ -212,13 +215,13 @@ async fn review_and_propose(
     Err(Rejection::ObjectChanged.into())
 }
 
-/// Logs changes that took effect, or may have. It does so when it is dropped, because a caller who
-/// disconnects cancels the call but not its command.
+/// Writes changes that took effect, or may have, to the server's log. It does so on drop, because a
+/// caller that disconnects cancels the call but not its command.
 struct ChangeLog {
     actor: String,
     /// What is changed, and its edits.
     changes: Vec<(String, Vec<String>)>,
-    /// None if the command was refused.
+    /// `None` if the command was rejected.
     message: Option<&'static str>,
 }
 
@@ -250,8 +253,8 @@ impl Drop for ChangeLog {
     }
 }
 
-/// Seals secrets, and checks what depends on this version's ready-made policies. Apply must not
-/// know them.
+/// Encrypts secrets, and makes the checks that depend on the built-in policies. Those can differ
+/// between versions of the binary, so the state machine must not use them.
 fn prepare(om: &Om, change: &mut EntityChange) -> Result<(), Rejection> {
     let is_reserved = change.kind == EntityKind::Policy && built_in_policy(&change.name).is_some();
     for edit in &mut change.edits {
@@ -270,7 +273,7 @@ fn prepare(om: &Om, change: &mut EntityChange) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Returns the name of a ready-made policy in its own spelling.
+/// Returns the canonical spelling of a built-in policy's name.
 fn built_in_name(policy: &PolicyRef) -> Result<String, Rejection> {
     built_in_policy(&policy.name).map(|found| found.name.to_owned()).ok_or_else(|| {
         let message = format!("There is no built-in policy with name {}.", policy.name);
@@ -291,7 +294,8 @@ fn seal(om: &Om, edit: &mut KeyEdit) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks the form of an access key id, and of its secret if one is given.
+/// Checks the syntax of an access key id (3 to 128 letters, digits or characters of `+=.@_-`), and
+/// the length of its secret if one is given (8 to 256 bytes). The error is a message for the user.
 pub fn check_access_key(access_key: &str, secret: Option<&Secret>) -> Result<(), &'static str> {
     // Signatures separate their parts by slashes, commas, colons and blanks.
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+=.@_-".contains(&byte);
@@ -327,7 +331,7 @@ impl Handle for IssueToken {
     }
 }
 
-/// What a new session comes from.
+/// The credentials or identity from which a new STS session derives.
 struct SessionOrigin {
     origin: TokenOrigin,
     /// The roles that were assumed on the way.
@@ -366,7 +370,7 @@ fn origin_of(om: &Om, view: &ReadView, source: &TokenSource) -> Result<SessionOr
     }
 }
 
-/// Returns the content of a new token, unless a part of it is gone or suspended.
+/// Returns the claims of a new token. Fails if anything that it refers to is deleted or suspended.
 fn claims_of(
     view: &ReadView,
     request: IssueToken,

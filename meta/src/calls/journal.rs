@@ -1,8 +1,12 @@
-//! Calls about targets, subscriptions and the journals of buckets.
+//! Handlers for event notification, replication and watches.
 //!
-//! Gateways read the journal from what this replica has applied. That may be late but is never
-//! wrong, and it needs no quorum. Only a watch reads a linearizable view, because it checks
-//! permission.
+//! A bucket's *journal* records its changes in order. A *subscription* is a cursor into it, from
+//! which a gateway delivers to a *target* such as a webhook or another S3 server. A *watch* lets a
+//! client read the journal directly.
+//!
+//! Deliveries read the journal from this replica's applied state. That may be stale, but holds only
+//! committed changes and needs no quorum. A watch reads a linearizable view, because it checks
+//! permissions.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -37,8 +41,8 @@ use crate::state::journal::schema::TargetRow;
 use crate::state::journal::subscription::{self, SetTarget, StoredSubscription};
 use crate::state::{RowsExt, StateError};
 
-/// How long a read waits for a change. After half a second the caller would ask another replica
-/// too.
+/// How long a read waits for a change. After half a second the caller would send a hedged request
+/// to another replica.
 const CHANGE_WAIT: Duration = Duration::from_millis(400);
 /// How many times a day the use of a watch is logged.
 const WATCH_RENEWALS_PER_DAY: u64 = 24;
@@ -57,8 +61,9 @@ fn authorization_name(target: &str) -> String {
 }
 
 impl Om {
-    /// Returns the page of `read` at `from`. If it is empty and at the end of the journal, waits a
-    /// moment for a change. `read` also says whether its page ends before the journal does.
+    /// Long-polls the journal: returns the page of `read` at `from`, but if that is empty and at
+    /// the end of the journal, first waits for a change. `read` also returns whether its page is
+    /// truncated.
     async fn read_or_wait<F: Future<Output = Result<(ChangePage, bool), CallError>>>(
         &self,
         bucket: BucketId,
@@ -69,7 +74,7 @@ impl Om {
         loop {
             let changed = signal.notified();
             let (page, is_truncated) = read(from).await?;
-            // Changes that `read` leaves out do not end the wait, or a watcher could count them.
+            // Changes that `read` filters out do not end the wait, or a watcher could count them.
             let is_final = !page.changes.is_empty() || page.has_gap || is_truncated;
             if is_final
                 || Instant::now() >= deadline
@@ -156,7 +161,7 @@ fn status(
     let journal = changes::existing(view, subscription.bucket)?;
     let missing = subscription::missing_count(state, &journal);
     let oldest = subscription::oldest_pending(view, subscription, &journal)?;
-    // In replication a comparison makes up for what was dropped.
+    // Replication recovers dropped changes by comparing all keys with the target.
     let lost = state.dropped + missing;
     Ok(SubscriptionStatus {
         id: subscription.id,
@@ -181,7 +186,8 @@ impl Handle for ClaimTargets {
             let mut by_target = BTreeMap::<_, Vec<_>>::new();
             let is_held = deletion_guard::is_restore_unconfirmed(view).unwrap_or(false);
             for subscription in subscription::list(view, None)? {
-                // A replica at its target cannot be taken back, so it waits for the confirmation.
+                // A write to a replication target cannot be undone, so replication waits until the
+                // operator has confirmed the restore.
                 if is_blocked(view, subscription.bucket)
                     || (is_held && subscription.row.state.is_replication)
                 {
@@ -238,7 +244,7 @@ impl Handle for ReadChanges {
         let SubscriptionRef { bucket, id, .. } = self.subscription;
         let read = |from| {
             std::future::ready(om.read_applied(|view| {
-                // This ends the follower before its gateway renews its claims.
+                // This stops the gateway's delivery task even before it next renews its claims.
                 if is_blocked(view, bucket) {
                     return Err(Rejection::ObjectChanged.into());
                 }
@@ -279,7 +285,7 @@ impl Handle for ListFailures {
 impl Handle for WatchChanges {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<WatchPage, CallError> {
         let bucket = self.bucket.id;
-        // Only the prefix can have blanks.
+        // The scope is unambiguous, because only the prefix can contain spaces.
         let scope = format!("{} {} {}", self.bucket.name, self.watcher, self.prefix);
         let from = match self.from.as_ref().map(|from| om.cipher().open_cursor(&scope, from)) {
             Some(None) => return Ok(WatchPage::WrongCursor),
@@ -315,7 +321,7 @@ impl Handle for WatchChanges {
             return Ok(WatchPage::Expired);
         }
 
-        // A further group's rows do not show that the key was revoked during the wait.
+        // A secondary group's rows do not show that the key was revoked during the wait.
         if !self.is_immediate && !page.changes.is_empty() {
             Box::pin(om.check(memory, first_group::bucket_check(&self.bucket), false)).await?;
         }
@@ -379,8 +385,8 @@ fn fingerprint(view: &ReadView, subject: &WatchSubject) -> Result<u64, StateErro
     Ok(hashed.map_or(0, |()| hasher.finish()))
 }
 
-/// Returns the changes below a prefix in a journal that has the sequence numbers `[first, end)`, and
-/// whether the page ends before `end`.
+/// Returns the changes below a prefix in a journal that has the sequence numbers `[first, end)`,
+/// and whether the page ends before `end`.
 fn search(
     view: &ReadView,
     bucket: BucketId,

@@ -1,4 +1,5 @@
-//! Calls that write, delete and find keys, and that let a gateway read their blocks.
+//! Handlers that commit, delete and look up keys, and that give gateways the tokens and locations
+//! to read their blocks.
 
 use consensus::Priority;
 use rpc::service::CallError;
@@ -166,7 +167,7 @@ impl Handle for RenewTokens {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<BlockToken>, CallError> {
         let view = om.view().await?;
         for (id, length) in &self.blocks {
-            // A freed block gets one too, so that a download outlives its object.
+            // A freed block gets a token too, so that a download can outlive its object.
             if !block::exists(view.as_ref(), *id, *length)
                 .map_err(|error| om.store_error(&error))?
             {

@@ -37,7 +37,7 @@ impl Handle for ListKeys {
                 let bucket = check_reader(view, &request.bucket)?;
                 let page = match bucket.snapshots.shown {
                     None => listing::list_keys(view, bucket.id, &request)?,
-                    // Even a short page of a snapshot may have to pass over many keys.
+                    // Even a short page of a snapshot may have to skip many keys.
                     Some(_) if is_inline => return Ok(None),
                     Some(id) => snapshot_listing::list_keys(view, &bucket, id, &request)?,
                 };

@@ -1,6 +1,48 @@
-//! Answers to gateways about sessions and loans: renewing a session, lending block ids.
+//! The leader's part of block allocation: gateway sessions, and loans of block ids.
 //!
-//! Not here: which ids are lent (see `state::loan`), leases from SCM (see `workers`).
+//! Before a gateway can write a block, it needs an unused id in an open container, and that
+//! container's datanodes. Asking SCM for each block would add a call and a Raft commit to every
+//! PUT. Yet an id must never be given out twice, even across a failover, and the blocks of a
+//! gateway that crashes before it commits must not leak.
+//!
+//! So ids are delegated in ranges, at two levels:
+//!
+//! ```text
+//!   SCM --- lease: 65,536 ids ---> OM --- loan: up to 256 ids ---> a gateway's session
+//! ```
+//!
+//! `workers::lease_keeper` obtains *leases* ahead of need. For a *loan*, the leader chooses a lease
+//! and proposes a command that takes its next ids. Once that is applied, the leader signs a token
+//! with which the gateway can write exactly those ids to the datanodes.
+//!
+//! # Example
+//!
+//! OM has a lease on the ids 1 to 65,536 of container 7. Gateway A borrows 1 to 256, and gateway B
+//! 257 to 512. A writes blocks 1 to 3 and commits them as an object. It then writes block 4 and
+//! crashes. After ten minutes without a call, its session expires, and OM frees the ids 4 to 256
+//! without needing to know which were written. If A was only partitioned and still tries to commit
+//! block 4, the commit is rejected, because the id is no longer on loan. If the leader fails at any
+//! point, its successor finds the lease and both loans in the rows, and continues at 513.
+//!
+//! # Choosing a lease
+//!
+//! The leader picks at random among the most redundant leases that fit the request, which spreads
+//! gateways over the open containers. The choice is made on a read view and can be outdated. If
+//! another gateway has taken the last ids in the meantime, the command lends nothing.
+//!
+//! * For an ordinary loan, the leader then chooses again. If no lease fits, it wakes the lease
+//!   keeper and waits up to two seconds before it tells the gateway to retry.
+//! * An *extra* loan is one that the gateway can do without: in an erasure-coded container, away
+//!   from certain datanodes, or in an additional container for more throughput. If no lease fits,
+//!   the leader asks SCM directly, once, and fails the call if that does not help.
+//!
+//! # Invariants
+//!
+//! * No id leaves the leader before Raft has committed its loan, and no id is lent twice.
+//! * Only the session that borrowed an id can use it in an object. Ids that are still unused when
+//!   their loan ends are freed.
+//!
+//! The commands are in `state::blocks::loan` and `state::blocks::lease`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +67,7 @@ use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a call for any other loan waits for SCM, whose disks may be busy.
+/// How long a call for an extra loan waits for SCM, whose disks may be busy.
 const EXTRA_LEASE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Handle for OpenSession {
@@ -59,7 +101,7 @@ impl Handle for EndSession {
 
 impl Handle for GetWriteCoding {
     async fn handle(self, _: &Om, memory: &LeaderMemory) -> Result<Option<WriteCoding>, CallError> {
-        // The keys and the code come with the same answer of SCM.
+        // The erasure code arrives in the same reply from SCM as the token keys.
         memory.wait_token_keys().await?;
         Ok(*memory.coding.lock())
     }
@@ -132,15 +174,15 @@ impl Om {
         Ok(lease::choose(&leases, &filter, wire::random::u64()))
     }
 
-    /// Lends ids in a coded container, in one that avoids datanodes, or in another than those that the
-    /// gateway holds.
+    /// Lends ids in an erasure-coded container, in one that avoids certain datanodes, or in one
+    /// that the gateway is not already writing to.
     async fn lend_extra(
         &self,
         memory: &LeaderMemory,
         request: &TakeLoan,
         filter: LeaseFilter<'_>,
     ) -> Result<Loan, CallError> {
-        // The gateway can do without the loan, so it must not repeat the call.
+        // The gateway can do without the loan, so return a status that it does not retry.
         let refused = |why: &str| Failure::new(Status::Refused, format!("no extra loan: {why}"));
         let asked = workers::extra_lease(self, memory, &filter, &request.held);
         let lease = tokio::time::timeout(EXTRA_LEASE_TIMEOUT, asked)

@@ -1,12 +1,10 @@
 //! The handlers of OM's calls, one file per topic.
 //!
 //! Each call that `wire::om` lists must implement [`Handle`], or this file does not compile. A
-//! [`DirectCall`] only proposes itself, so all its code is in `state`.
+//! [`DirectCall`] is proposed unchanged as a command, so all its code is in `state`.
 //!
-//! Every replica runs this service, but only the leader answers. The others do nothing and name the
-//! leader. All members answer `GetGroup`.
-//!
-//! Not here: what commands do (see `state`), proposals and views (see `server`).
+//! Every replica runs this service, but only the leader handles calls. The others return
+//! `NotLeader` with the leader's address. The exception is `GetGroup`, which every member answers.
 
 mod affected_buckets;
 mod bucket;
@@ -68,7 +66,7 @@ impl<C: Handle> Handler<C, C::Reply, CallError> for LeaderHandler<'_> {
 }
 
 impl Om {
-    /// Answers a call of one of OM's own workers, which is not counted as a request.
+    /// Handles a call from one of OM's own workers, which is not counted as a request.
     pub(crate) async fn call_internal<C: Handle>(
         &self,
         memory: &LeaderMemory,

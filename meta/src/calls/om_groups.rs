@@ -1,6 +1,7 @@
-//! What group 0 answers to operators and to the other groups about them.
+//! Handlers for a cluster with several OM groups: operators' changes to the groups, and group 0's
+//! side of the access checks, reports and directory updates.
 //!
-//! Not here: the calling side (see `first_group` and `directory`).
+//! The calling side is in `first_group` and `directory`.
 
 use std::cmp::Ordering;
 
@@ -37,7 +38,7 @@ impl Handle for ListOmGroups {
 
 impl Handle for ProbeOmGroup {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<OmGroupHealth, CallError> {
-        // It copies no settings, because a group that is busy with that is not down.
+        // Do not copy settings here: a group that is slow because of that is not down.
         om.ask_for_check(memory, AccessCheck::default(), false).await?;
         om.view_beside_syncs().await?;
 
@@ -64,8 +65,8 @@ impl Handle for ChangeOmGroups {
             return Err(membership::node_is_taken(node, OmGroupId::FIRST).into());
         }
 
-        // The group's objects outlive a restore of group 0, so each backup that knows the group
-        // must have their key.
+        // The new group's objects survive a restore of group 0. So every backup that knows the
+        // group must also have the default encryption key.
         if matches!(self, Self::Add(_)) {
             create_default_key(om, memory).await?;
         }
@@ -141,7 +142,8 @@ impl Handle for CorrectDirectory {
     }
 }
 
-/// Only the reported era of a group passes, so no two eras serve at once.
+/// Runs an access check for a secondary group. Only the era (recovery epoch) that the group last
+/// reported passes, which fences off replicas from before a recovery.
 fn check_access(om: &Om, view: &ReadView, check: &AccessCheck) -> Result<StoreState, CallError> {
     let era = check.era;
     let read = || match era.floor.cmp(&membership::era_floor(view, era.group)?) {
@@ -163,7 +165,7 @@ impl Handle for BatchCalls {
             let outcome = match call {
                 BatchedCall::Seal(call) => match encryption_key::for_sealing(view, &call) {
                     Ok(row) => seal(om, &call.key, &row, &call.data_key),
-                    // The cluster's key is made at its first use.
+                    // The default encryption key is created at its first use.
                     Err(_) if call.key == CLUSTER_ENCRYPTION_KEY => call.handle(om, memory).await,
                     Err(error) => Err(om.state_error(error)),
                 }

@@ -1,10 +1,8 @@
-//! Answers to operators: an overview of OM, where a key is, which keys a container holds, Ozone's
-//! namespace, lifecycle rules and damaged rows.
+//! Handlers for the admin API: an overview of OM, the blocks of a key, the keys of a container,
+//! volumes and buckets, lifecycle rules and damaged rows.
 //!
-//! All answers come from OM's own tables. Counts stop at a limit, so that a call costs little even
-//! in a large cluster.
-//!
-//! Not here: who may ask (the listener), JSON (admin).
+//! All answers come from OM's own tables. Counts stop at a limit, so that a call is cheap even in a
+//! large cluster. The caller has already been authorized.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -120,7 +118,7 @@ impl Handle for PreviewLifecycle {
         let (config, now_ms) = (om.config().clone(), om.lock_clock().now_ms());
         drop(om.view().await?);
 
-        // The console asks for page after page, so this is a scan like the worker's.
+        // The console requests one page after another, so throttle this like a background scan.
         let read = move |view: &ReadView, deadline| {
             Ok(preview_lifecycle(view, self, &config, now_ms, deadline))
         };

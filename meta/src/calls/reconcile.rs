@@ -1,6 +1,5 @@
-//! Answers to operators about reconciliation, and the confirmation of a restore.
-//!
-//! Not here: the passes themselves (see `workers::reconciliation`).
+//! Handlers that start reconciliation and report on it (see `workers::reconciliation`), and that
+//! confirm a restore and reopen the store to clients.
 
 use rpc::service::CallError;
 use wire::cluster::worker::WorkerActivity;
@@ -79,7 +78,7 @@ impl Handle for OpenStore {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<bool, CallError> {
         let was_closed = om.propose(self).await?;
         if !om.config().group.is_first() {
-            // Clients should find the directory right. If this fails, the next report does it.
+            // Correct the directory before clients return. If this fails, the next report does it.
             let _one_at_a_time = memory.directory.lock().await;
             let _ = Box::pin(om.mend_directory(memory)).await;
         }

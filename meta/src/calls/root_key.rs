@@ -1,14 +1,14 @@
 //! Decides which root credentials are in force.
 //!
-//! OM is the source of root's credentials, but every node keeps a copy so that operators can sign in
-//! without a leader, and any node's environment can change them. Two things could bring an old
-//! password back. A node that was down may start with a setting that has been superseded meanwhile.
-//! And a recovery may restore OM from a backup that predates a change.
+//! OM is the source of root's credentials, but every node keeps a copy so that operators can sign
+//! in without a leader, and any node's environment can change them. Two things could bring an old
+//! password back: a node that was down may start with a setting that has since been superseded, and
+//! a recovery may restore OM from a backup that predates a change.
 //!
-//! So the credentials carry a generation, and the digests of those that they have superseded. Nodes
-//! present their copies regularly, and OM keeps the newest. For example, after the changes A, B, C and
-//! a recovery to A, a node with B raises OM to B, and then a node with C raises it to C. The order in
-//! which they start does not matter.
+//! So the credentials carry a *generation* (normally the time of their change), and the digests of
+//! those that they have superseded. Nodes present their copies regularly, and OM keeps the newest.
+//! For example, after the changes A, B, C and a recovery to A, a node with B updates OM to B, and
+//! then a node with C updates it to C. The order in which they start does not matter.
 
 use rpc::service::CallError;
 use store::ReadView;
@@ -28,7 +28,7 @@ use crate::state::{RowsExt, StateError};
 const FORMER_MAX: usize = 64;
 /// The generation of a copy without one that has replaced the credentials of a legacy backup.
 const PROVISIONAL_GENERATION: u64 = 1;
-/// The generation that the upgrade gives to the credentials in force. Later ones are times.
+/// The generation that an upgrade gives to the credentials in force. Later ones are timestamps.
 const UPGRADED_GENERATION: u64 = 2;
 
 impl Handle for SyncRootKey {
@@ -71,7 +71,8 @@ struct StoredKey {
 }
 
 impl Om {
-    /// Returns the credentials that are to be in force, and the command that stores them if they differ.
+    /// Returns the credentials that are to be in force, and the command that stores them if they
+    /// differ.
     fn plan_root_key(
         &self,
         view: &ReadView,

@@ -1,6 +1,8 @@
-//! Users and access keys. Of a user's secret, a gateway gets only a key for one day's signatures.
+//! Handlers for users and access keys.
 //!
-//! Not here: sealing (see `seal`), rows (see `state::access`).
+//! A gateway must verify signatures, but does not get users' secret keys. For SigV4 it gets a
+//! signing key that is valid for one day, region and service. For SigV2, OM computes the signature.
+//! Secrets are encrypted by `seal`, and the rows are in `state::credentials::access`.
 
 use rpc::service::CallError;
 use store::ReadView;
@@ -154,7 +156,7 @@ impl Om {
             let own_key = access_key.to_owned();
             let read = move |view: &ReadView| Ok(principal::of_key(view, &own_key)?.1);
 
-            // A root has no policies to read.
+            // An account's root user has no policies, so this read is cheap.
             let signer = match row.details.as_ref().and_then(|details| details.user_id.as_ref()) {
                 Some(_) => {
                     self.read_in_turn(memory, view, &account_id(&account.id.0), read).await?

@@ -1,10 +1,8 @@
-//! Refuses invalid requests before they reach their handlers.
+//! Rejects invalid requests before they reach their handlers.
 //!
-//! The checks here (lengths, counts) do not depend on the state. They keep oversized commands out
-//! of the log. Apply makes all checks that depend on the state, because the state may change before
-//! the command is applied.
-//!
-//! Not here: rejections that depend on rows (see `state`).
+//! These checks of lengths and counts do not depend on the state, and keep oversized commands out
+//! of the Raft log. Checks that depend on the state are made when the command is applied, because
+//! the state may change until then.
 
 use wire::limits::{
     BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX,
@@ -26,7 +24,7 @@ const EDITS_MAX: usize = 512;
 /// Maximum number of edits of an account in one call.
 const ACCOUNT_EDITS_MAX: usize = 16;
 
-/// Refuses requests that no state would accept, and limits page sizes.
+/// Rejects requests that are invalid in any state, and clamps page sizes.
 pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
     match request {
         OmRequest::ListKeys(list) => list.max = list.max.min(LIST_ENTRIES_MAX),

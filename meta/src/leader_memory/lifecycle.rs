@@ -16,35 +16,34 @@ use crate::state::RowsExt;
 use crate::state::cluster::schema::{META, META_LIFECYCLE};
 use crate::state::objects::schema::LifecycleRow;
 
-/// What the worker remembers during a term.
 #[derive(Default)]
 pub(crate) struct LifecycleMemory {
-    /// Its progress. None until it was read from the state.
+    /// `None` until it has been read from the state.
     pub(crate) progress: Option<LifecycleRow>,
-    /// When the progress was last stored, in steady milliseconds.
+    /// When the progress was last stored, in monotonic milliseconds.
     pub(crate) saved_ms: u64,
-    /// Whether what was stored is out of date.
+    /// Whether the stored progress is out of date.
     pub(crate) is_changed: bool,
     /// The buckets that were scanned: the version of their configuration, and when they are
     /// due again.
     pub(crate) finished: BTreeMap<BucketId, (u64, UnixMs)>,
     /// The bucket that is being scanned: its entry in `finished` once that is done.
     pub(crate) begun: Option<(BucketId, (u64, UnixMs))>,
-    /// When to look for buckets again, in steady milliseconds.
+    /// When to check again for buckets that are due, in monotonic milliseconds.
     pub(crate) next_scan_ms: u64,
-    /// How many rows of the present bucket were read in this term, and since when in steady
+    /// How many rows of the current bucket were read in this term, and since when in monotonic
     /// milliseconds.
     pub(crate) read: (u64, u64),
     /// The worker's session and the number of its next command.
     pub(crate) session: Option<(SessionId, u64)>,
-    /// The number of the first command of the present round. All earlier ones are answered.
+    /// The number of the first command of the current round. All earlier ones have completed.
     pub(crate) round_sequence: u64,
-    /// Since when buckets have been waiting, in steady milliseconds.
+    /// Since when buckets have been waiting, in monotonic milliseconds.
     pub(crate) waiting_since_ms: Option<u64>,
 }
 
 impl LifecycleMemory {
-    /// Returns for how many milliseconds buckets have been waiting without a break.
+    /// Returns for how many milliseconds there has continuously been a bucket that is due.
     pub(crate) fn pass_ms(&self) -> Option<u64> {
         self.waiting_since_ms.map(|since_ms| steady_ms().saturating_sub(since_ms))
     }

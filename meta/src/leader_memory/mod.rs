@@ -1,10 +1,9 @@
-//! What the leader keeps in memory and not in rows: token keys, locations of containers, which
-//! leases are needed, and when each session was last heard of.
+//! The leader's state that is not replicated: keys for signing block tokens, container locations,
+//! the demand for leases of block ids, when each session was last active, and various locks.
 //!
-//! This memory is empty at the start of every term, and SCM and the gateways fill it again. Ids are
-//! never handed out from here.
-//!
-//! Not here: when a term begins (see `leader`).
+//! None of this is worth a Raft commit, because it can be rebuilt. It is empty at the start of
+//! every term (see `leader`), and fills again from SCM's replies and the gateways' calls. Block ids
+//! are never allocated from here, because a new leader would not know which were in use.
 
 pub(crate) mod lifecycle;
 pub(crate) mod reconciliation;
@@ -51,14 +50,15 @@ const LOCATE_ATTEMPTS: u32 = 10;
 const LOCATE_PAUSE: Duration = Duration::from_millis(100);
 /// How long a read waits for token keys. After that the caller is told to try again.
 const TOKEN_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of damaged rows that workers skip in one term.
+/// Maximum number of damaged rows that are recorded in one term.
 const DAMAGED_ROWS_MAX: usize = 10_000;
-/// How long a container is avoided. After this time it has left OPEN.
+/// How long no lease is requested in a container that a gateway asked to avoid. By then it has left
+/// the OPEN state.
 const AVOID_MS: u64 = 60_000;
 /// A token key should stay valid for at least this long, so that it outlives two tokens.
 const KEY_LIFE_LEFT_MS: u64 = 2 * BLOCK_TOKEN_LIFE_MS;
 
-/// What the leader keeps in memory.
+/// The leader's unreplicated state for one term.
 pub(crate) struct LeaderMemory {
     /// The term that this memory belongs to. 0 if this replica has never led.
     term: u64,
@@ -71,43 +71,41 @@ pub(crate) struct LeaderMemory {
     location_cache: Mutex<LocationCache>,
     pub(crate) buckets: BucketCache,
     demand: Mutex<LeaseDemand>,
-    /// When each session was last heard of, in steady milliseconds.
+    /// When each session last made a call, in monotonic milliseconds.
     last_seen: Mutex<BTreeMap<SessionId, u64>>,
-    /// Locked while leases are compared with SCM, and while a lease is granted and logged.
-    /// Otherwise the comparison could find a lease that is granted but not logged yet, and return
-    /// it.
+    /// Held while leases are compared with SCM, and from requesting a lease until it is logged.
+    /// Otherwise the comparison could find a lease that is granted but not yet logged, and return
+    /// it to SCM.
     pub(crate) leasing: tokio::sync::Mutex<()>,
     /// Rows that are damaged, and rows that a worker skips in this term because they need a damaged
     /// one.
     damaged: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
-    /// The turns to read an account's entities. One read can take a hundred large rows.
+    /// Serializes each account's reads of IAM entities. One read can cover a hundred large rows.
     pub(crate) iam_reads: AccountLocks,
-    /// The turns to change an account's entities. So apply has one such command of it at a time.
+    /// Serializes each account's IAM changes, so that at most one of them is waiting to be applied.
     pub(crate) iam_changes: AccountLocks,
-    /// Locked while a further group creates or deletes a bucket, or corrects the directory.
+    /// Locked while a secondary group creates or deletes a bucket, or corrects the directory.
     pub(crate) directory: tokio::sync::Mutex<()>,
-    /// The turns of accounts to wait for that lock.
+    /// Lets only one call per account wait for `directory`.
     pub(crate) directory_queue: AccountLocks,
-    /// Locked while a further group copies the settings of group 0.
+    /// Locked while a secondary group copies the settings of group 0.
     pub(crate) copying: tokio::sync::Mutex<()>,
-    /// When each further group has last reported to group 0, and whether it took buckets then.
+    /// In group 0: when each secondary group last reported, and whether it accepted new buckets.
     pub(crate) reported_at: Mutex<BTreeMap<OmGroupId, (Instant, bool)>>,
-    /// When group 0 has lately seen buckets deleted, and in which group.
+    /// In group 0: when buckets were recently deleted, and from which group.
     pub(crate) freed_names: Mutex<BTreeMap<BucketName, (Instant, OmGroupId)>>,
-    /// How many buckets group 0 has given to the groups in turn.
+    /// In group 0: the round-robin counter for placing new buckets.
     pub(crate) buckets_placed: AtomicUsize,
-    /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
-    /// Locked while a preview of lifecycle rules waits for its turn among the scans, and reads. So
-    /// any number of previews delay the workers' scans no more than one does.
+    /// Held while a preview of lifecycle rules waits for the scan throttle and reads. So any number
+    /// of previews delay the workers' scans no more than one does.
     pub(crate) previewing: tokio::sync::Mutex<()>,
     /// Which gateway delivers to which target.
     pub(crate) claims: Mutex<TargetAssignments>,
-    /// What the reconciliation shares with operators.
     pub(crate) reconciliation: ReconciliationMemory,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
-    /// How long bodies are coded, as SCM last reported.
+    /// The erasure coding for large objects, as SCM last reported it.
     pub(crate) coding: Mutex<Option<WriteCoding>>,
     /// The lists of live blocks that SCM last asked for and that were not sent yet.
     pub(crate) wanted_lists: Mutex<Vec<BlockListRequest>>,
@@ -126,11 +124,12 @@ struct LeaseDemand {
     expected: Option<Replication>,
     /// Replication types for which leases are always held.
     configured: BTreeSet<Replication>,
-    /// Until when containers are avoided, in steady milliseconds.
+    /// Until when containers are avoided, in monotonic milliseconds.
     avoid: BTreeMap<ContainerId, u64>,
     /// Request numbers of grants that are not logged yet. A repeated request has the same number.
     grants: BTreeMap<Replication, u64>,
-    /// Why there are no more leases of a type. With None: why leases cannot be compared with SCM.
+    /// Why no lease of a type could be obtained. Under the key `None`: why the comparison with SCM
+    /// failed.
     errors: BTreeMap<Option<Replication>, Failure>,
 }
 
@@ -205,13 +204,13 @@ impl LeaderMemory {
         self.term
     }
 
-    /// Records that a session was heard of.
+    /// Records activity of a session, which postpones its expiry.
     pub(crate) fn touch(&self, session: SessionId) {
         self.last_seen.lock().insert(session, steady_ms());
     }
 
-    /// Returns the sessions that were silent for too long. For a session that this leader has not
-    /// heard of, the silence starts now.
+    /// Returns the sessions that have been idle for longer than `silence_ms`. For a session that
+    /// this leader has not seen yet, the idle time starts now.
     pub(crate) fn silent_sessions(
         &self,
         sessions: &[SessionId],
@@ -222,7 +221,7 @@ impl LeaderMemory {
         let in_state: BTreeSet<SessionId> = sessions.iter().copied().collect();
         last_seen.retain(|session, _| in_state.contains(session));
 
-        // A session may have been heard of after the clock was read. It then counts as not silent.
+        // A session may have been touched after the clock was read. It then counts as active.
         let is_silent = |session: &SessionId| {
             now_ms.saturating_sub(*last_seen.entry(*session).or_insert(now_ms)) > silence_ms
         };
@@ -252,7 +251,6 @@ impl LeaderMemory {
         !damaged.is_empty() && damaged.contains(&(table, row_key.to_vec()))
     }
 
-    /// Returns the rows that are marked as damaged.
     pub(crate) fn damaged_rows(&self) -> Vec<(&'static str, Vec<u8>)> {
         self.damaged.lock().iter().cloned().collect()
     }
@@ -262,7 +260,6 @@ impl LeaderMemory {
         self.damaged.lock().remove(&(table, row_key.to_vec()));
     }
 
-    /// Returns how many rows are marked as damaged.
     pub(crate) fn damaged_count(&self) -> usize {
         self.damaged.lock().len()
     }
@@ -287,8 +284,8 @@ impl LeaderMemory {
         }
     }
 
-    /// Sets the type of which most leases will be needed. Leases of the former type are then held
-    /// only if somebody wants them.
+    /// Sets the default replication, for which leases are requested in advance. Leases of the
+    /// previous default are then requested only on demand.
     pub(crate) fn expect(&self, replication: Replication) {
         self.demand.lock().expect(replication);
     }
@@ -320,10 +317,10 @@ impl LeaderMemory {
         (needed.into_iter().collect(), demand.avoid.keys().copied().collect())
     }
 
-    /// Records why there are no more leases of a type, or with `of` None, why leases cannot be
-    /// compared with SCM. `lease_error` is None if all is well.
+    /// Records why no lease of a type could be obtained or, if `of` is `None`, why the comparison
+    /// with SCM failed. A `lease_error` of `None` clears the error.
     pub(crate) fn set_lease_error(&self, of: Option<Replication>, lease_error: Option<Failure>) {
-        // Wake the callers that wait for a lease, if there is nothing to wait for.
+        // If waiting cannot help, wake the callers that wait for a lease, so that they fail early.
         let is_final = lease_error.as_ref().is_some_and(Failure::blocks_writes);
 
         let mut demand = self.demand.lock();
@@ -338,7 +335,7 @@ impl LeaderMemory {
         }
     }
 
-    /// Returns why there are no more leases of a type.
+    /// Returns why no lease of this type could be obtained.
     pub(crate) fn lease_error_of(&self, replication: Replication) -> Option<Failure> {
         let errors = &self.demand.lock().errors;
         errors.get(&Some(replication)).or_else(|| errors.get(&None)).cloned()
@@ -349,7 +346,7 @@ impl LeaderMemory {
         self.changed.subscribe()
     }
 
-    /// Takes over the leases in the state.
+    /// Caches the container locations of these leases, and wakes the calls that wait for a lease.
     pub(crate) fn set_leases(&self, leases: &[(LeaseId, LeaseRow)]) {
         let open = leases.iter().filter(|(_, row)| !row.is_ended);
         let locations = open.map(|(_, row)| (row.container, location_of(row))).collect();
@@ -362,12 +359,11 @@ impl LeaderMemory {
         self.is_space_short.load(Ordering::Relaxed)
     }
 
-    /// See [`Self::is_space_short`].
     pub(crate) fn set_space_short(&self, is_space_short: bool) {
         self.is_space_short.store(is_space_short, Ordering::Relaxed);
     }
 
-    /// Takes over SCM's token keys.
+    /// Stores the token keys from SCM, and wakes the calls that wait for them.
     pub(crate) fn set_token_keys(&self, keys: Vec<TokenKey>) {
         if *self.token_keys.read() != keys {
             *self.token_keys.write() = keys;
@@ -390,7 +386,7 @@ impl LeaderMemory {
         self.signing_key().map(|_| ())
     }
 
-    /// Waits a moment for token keys. After a start they come with SCM's first answer.
+    /// Waits up to two seconds for token keys. A new leader gets them with SCM's first reply.
     pub(crate) async fn wait_token_keys(&self) -> Result<(), Failure> {
         if self.check_token_keys().is_ok() {
             return Ok(());

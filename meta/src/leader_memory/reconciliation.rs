@@ -14,7 +14,6 @@ use wire::storage::reconcile::ReconciliationPass;
 use super::steady_ms;
 use crate::state::recovery::schema::EncryptionFindings;
 
-/// What the worker shares with operators' calls.
 #[derive(Default)]
 pub(crate) struct ReconciliationMemory {
     pub(crate) state: Mutex<PassState>,
@@ -23,7 +22,7 @@ pub(crate) struct ReconciliationMemory {
 
 #[derive(Default)]
 pub(crate) struct PassState {
-    /// When the next pass begins, in steady milliseconds.
+    /// When the next pass begins, in monotonic milliseconds.
     pub(crate) due_ms: u64,
     pub(crate) is_requested: bool,
     pub(crate) is_running: bool,
@@ -42,19 +41,19 @@ impl PassState {
 }
 
 impl ReconciliationMemory {
-    /// Has a pass begin now, or after the one that is under way.
+    /// Requests a full pass, to start now or after the one in progress.
     pub(crate) fn request_pass(&self) {
         self.state.lock().is_requested = true;
         self.wakeup.notify_one();
     }
 
-    /// Has these containers checked soon.
+    /// Requests a partial pass over these containers.
     pub(crate) fn request_containers(&self, containers: Vec<ContainerId>) {
         self.state.lock().requested.extend(containers);
         self.wakeup.notify_one();
     }
 
-    /// Returns whether a pass is under way or due, and the last complete one.
+    /// Returns whether a pass is running or due, and the result of the last complete one.
     pub(crate) fn progress(&self) -> (bool, Option<ReconciliationPass>) {
         let state = self.state.lock();
         (state.is_running || state.is_due(), state.last.clone())
@@ -65,7 +64,7 @@ impl ReconciliationMemory {
         self.state.lock().encryption.clone()
     }
 
-    /// Takes over the last complete pass, after which the next one is due in `pause_ms`.
+    /// Records the last complete pass, and schedules the next one for `pause_ms` after its end.
     pub(crate) fn set_last(
         &self,
         last: Option<ReconciliationPass>,

@@ -11,11 +11,11 @@ use wire::om::{OmCall, WriteContext};
 
 use crate::state::{Output, StateError, Txn};
 
-/// What a command does on every replica.
+/// The effect of a command on the state. Every replica runs it.
 pub(crate) trait Apply {
-    /// What its proposer gets back.
+    /// The result that is returned to the proposer.
     type Output: Output;
-    /// Whether a full disk refuses the command.
+    /// Whether the command is still accepted when the metadata disk is nearly full.
     const PRIORITY: Priority = Priority::Ordinary;
 
     /// Returns the session and sequence number, if the command has them. Such a command takes
@@ -24,10 +24,10 @@ pub(crate) trait Apply {
         None
     }
 
-    /// Changes the rows. After a rejection, the changes are undone.
+    /// Changes the rows. If it returns a rejection, the caller rolls the changes back.
     fn apply(self, txn: &mut Txn) -> Result<Self::Output, StateError>;
 }
 
-/// A call that is logged as it arrives and answered with the command's output. It needs no handler
-/// in `calls`.
+/// A call that is logged unchanged, and whose reply is the command's output. It needs no handler in
+/// `calls`.
 pub(crate) trait DirectCall: Apply + OmCall<Reply = <Self as Apply>::Output> {}

@@ -1,13 +1,12 @@
 //! The commands in the Raft log. Their encoding is a stable format (docs/formats/om.md).
 //!
-//! A command is one byte for its kind, then a MessagePack array of the proposer's clock, the body
-//! and `Floors`. Kinds are appended and never renumbered. New fields are appended to a body and
-//! have a default.
+//! A log entry is one byte for the kind of command, followed by a MessagePack array of three
+//! elements: the proposer's wall clock, the body, and lower bounds on the time (`Floors`).
 //!
-//! Apply sees neither random numbers nor settings, so the command contains all that its decisions
-//! depend on.
+//! Entries that older releases wrote must stay readable. New kinds are therefore appended and never
+//! renumbered, and new fields are appended to a body and have a default.
 //!
-//! Not here: what a command does (see its `impl Apply` in the file of its topic).
+//! The effect of each command is its `impl Apply`, in the folder of its topic.
 
 use bytes::Bytes;
 use store::StoreError;
@@ -197,7 +196,8 @@ impl Command {
         bytes.into()
     }
 
-    /// Decodes the stamp and the command. Returns None if a newer version wrote it.
+    /// Decodes the time information and the command. Returns `None` if the entry cannot be decoded,
+    /// for example because a newer release wrote it.
     pub(crate) fn decode(bytes: &[u8]) -> Option<(Stamp, Self)> {
         let [kind, ARRAY_OF_3, elements @ ..] = bytes else { return None };
 
@@ -226,7 +226,8 @@ impl Command {
         }
     }
 
-    /// Returns whether it stores or removes objects or buckets, which a closed store refuses.
+    /// Whether the command adds or removes objects or buckets. Such commands are rejected while the
+    /// store is closed after a recovery.
     const fn changes_objects(&self) -> bool {
         matches!(
             self,
@@ -263,7 +264,7 @@ impl Command {
         }
     }
 
-    /// Returns the bucket to whose journal it may add changes.
+    /// Returns the bucket whose journal the command may append to.
     pub(crate) fn journal(&self) -> Option<BucketId> {
         let bucket = match self {
             Self::CommitKey(body) => &body.bucket,
@@ -279,7 +280,7 @@ impl Command {
         bucket.changed_by.as_ref().map(|_| bucket.id)
     }
 
-    /// Whether it makes an object.
+    /// Whether the command creates an object.
     pub(crate) const fn commits_key(&self) -> bool {
         matches!(
             self,

@@ -1,12 +1,29 @@
-//! Exactly-once execution of the commands of a session.
+//! Exactly-once execution of the commands of a gateway session.
 //!
-//! A gateway retries a write whose reply it did not receive, so the same command can be in the log
-//! twice. Applying both copies could overwrite a newer object or free a block that is in use. The
-//! reply to each command is therefore stored under its session and sequence number, and a duplicate
-//! gets the stored reply without being applied.
+//! A gateway retries a write whose reply it did not receive, so the same command can be in the Raft
+//! log twice. Applying both copies would break linearizability:
 //!
-//! Replies are dropped once the gateway has acknowledged them. The session's low-water mark records
-//! how far, and commands below it are rejected.
+//! ```text
+//!   index 10   session 7, sequence 41: delete k    applied, but the reply is lost
+//!   index 11   session 9, sequence 3:  put k       acknowledged to another client
+//!   index 12   session 7, sequence 41: delete k    the retry would destroy the new object
+//! ```
+//!
+//! As in section 6.3 of the Raft dissertation, a gateway numbers its commands within a session. The
+//! reply to each is stored in the `request` table under (session, sequence), atomically with the
+//! command's effects. At index 12 that row exists, so its reply is returned and nothing is applied.
+//! Rejections are stored too, so a rejected command cannot succeed on a late retry.
+//!
+//! # Discarding replies
+//!
+//! Each command also carries the sequence number below which the gateway has received all replies.
+//! Those rows are deleted in batches, and the session's low-water mark records how far. A command
+//! that has no stored reply is never applied if it is below the mark, or if its session has ended,
+//! because it may be a duplicate.
+//!
+//! Such a command is normally rejected. But the commit of an object or part leaves other evidence:
+//! the row of its first block records its write id (session and sequence). While that row exists, a
+//! retry of a successful commit still gets a successful reply.
 
 use store::StoreError;
 use wire::om::{Rejection, WriteContext};
@@ -23,11 +40,10 @@ use crate::state::{Reply, RowsExt, Txn};
 const ACKNOWLEDGE_STEP: u64 = 64;
 /// Maximum number of replies that one command drops. This is its share of `COMMAND_ROWS_MAX`.
 const REPLIES_DROPPED_MAX: usize = 80;
-/// The message of a stored rejection, whose own one is not kept.
+/// Replaces the message of a stored rejection, because the original text is not stored.
 const REPEATED: &str = "The request was refused. Send it again to learn the reason.";
 
-/// Runs a command of a session once. A repeat gets the same reply. If the session and the reply are
-/// gone, the row of the first block still shows whether a commit succeeded.
+/// Applies a command of a session at most once, and returns the stored reply for a duplicate.
 pub(super) fn run_once(
     txn: &mut Txn,
     context: WriteContext,
@@ -63,7 +79,8 @@ pub(super) fn run_once(
 
     let mut reply = command.run(txn)?;
     if reply.messages().next().is_some() {
-        // Otherwise a program with another wording would get another state hash.
+        // Store the reply without its messages. Otherwise replicas that run releases with different
+        // wording would have different state hashes.
         let mut stored = reply.clone();
         stored.messages().for_each(String::clear);
         txn.put(REQUEST, &request_key, &stored)?;

@@ -9,13 +9,12 @@ use serde::de::DeserializeOwned;
 use store::{StoreError, Table};
 use wire::message_pack;
 
-/// Encodes a row.
 pub(crate) fn encode<T: Serialize>(row: &T) -> Vec<u8> {
     message_pack::encode(row)
 }
 
-/// Decodes a row. A row with a correct CRC that does not decode was written by a newer version. It
-/// counts as damaged.
+/// Decodes a row. A row that has a correct CRC but does not decode, for example because a newer
+/// release wrote it, is reported as corrupt.
 pub(crate) fn decode<T: DeserializeOwned>(
     table: Table,
     row_key: &[u8],
@@ -42,7 +41,7 @@ pub(crate) fn ordinal_row_key(index: u64, ordinal: u32) -> [u8; 12] {
     row_key
 }
 
-/// Marks the end of an escaped key. It sorts before any longer key that begins in the same way.
+/// Terminates an escaped key, so that it sorts before every longer key with the same prefix.
 pub(crate) const ESCAPE_END: [u8; 2] = [0, 1];
 
 /// Appends `key` with 00 written as 00 FF, so that keys keep their byte order although other fields
@@ -56,7 +55,7 @@ pub(crate) fn escape(key: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the first row key after all that begin with `prefix`. None if there is no such row key.
+/// Returns the smallest row key that is greater than all row keys with this prefix, if one exists.
 pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

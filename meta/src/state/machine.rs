@@ -15,8 +15,8 @@ use crate::state::recovery::restored;
 use crate::state::schema::TABLES;
 use crate::state::{ClusterSettings, Reply, RowsExt, Txn, dedup, summary};
 
-/// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to
-/// rows.
+/// OM's state machine. It caches the rows that every command needs, and accumulates changes to the
+/// clock and the usage counters, which `finish_batch` writes.
 #[derive(Default)]
 pub(crate) struct OmState {
     clock: ClockRow,
@@ -105,7 +105,7 @@ impl StateMachine for OmState {
             clock: view.row(META, META_CLOCK)?.unwrap_or_default(),
             clock_is_dirty: false,
             current: view.current()?,
-            // Changes that were not written were undone together with their commands.
+            // Unwritten deltas were rolled back together with their commands.
             usage: UsageDeltas::default(),
         };
         Ok(())

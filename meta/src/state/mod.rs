@@ -1,24 +1,26 @@
-//! Applies commands to rows. The result depends only on the commands and rows, so it is the same on
-//! every replica.
+//! OM's deterministic state machine, which applies the commands in the Raft log to the tables.
+//!
+//! The result depends only on the command and the rows, so all replicas reach the same state.
 //!
 //! ```text
-//!   entry --> decode --> clock --> session (repeat? refused?) --> Apply::apply --> reply
-//!                                     |                               |
-//!                                     +--- request row: the reply ----+
+//!   log entry --> decode --> advance the clock --> duplicate? --no--> Apply::apply --> reply
+//!                                                      |
+//!                                                     yes --> the stored reply
 //! ```
 //!
-//! `machine` and `dedup` run the steps above. `command` numbers all commands, and `schema` lists all
-//! tables. Each folder has the tables, commands and reads of one topic, and imports only folders
+//! `machine` and `dedup` run these steps. `command` numbers all commands, and `schema` lists all
+//! tables. Each folder has the tables, commands and queries of one topic, and imports only folders
 //! that are listed before it: `cluster`, `credentials`, `blocks`, `buckets`, `journal`, `objects`,
 //! `namespace`, `snapshots`, `iam`, `groups`, `recovery`.
 //!
 //! Invariants:
-//! * A command that is rejected leaves no row but its stored reply.
+//! * A rejected command changes no row except for its stored reply and the session's bookkeeping.
 //! * A command writes at most `COMMAND_ROWS_MAX` rows. Larger work is queued (see `work`).
-//! * The places of versions ascend, even if the time goes back (see `time`).
+//! * A new version of a key sorts above all earlier ones, even if the clock is set back (see
+//!   `cluster::time`).
 //!
-//! Not here: who proposes commands (see `calls` and `workers`), answers to reads (see `calls`,
-//! which uses the same functions).
+//! Commands are proposed by `crate::calls` and `crate::workers`. The handlers in `calls` also serve
+//! reads, with the same query functions that commands use.
 
 pub(crate) mod apply;
 pub(crate) mod blocks;
@@ -70,9 +72,9 @@ use crate::state::objects::schema::{KEY, VERSION};
 /// Why a command or call failed.
 #[derive(Debug)]
 pub(crate) enum StateError {
-    /// The request does not fit the state. The caller is told why.
+    /// The request is not valid in the current state. The reason is returned to the caller.
     Reject(Rejection),
-    /// Rows could not be read, so there is no answer.
+    /// The rows could not be read, so the request could not be evaluated.
     Fault(StoreError),
 }
 
@@ -88,16 +90,16 @@ impl From<StoreError> for StateError {
     }
 }
 
-/// Counts for operators stop at this number.
+/// Limit at which counts for status output stop.
 pub(crate) const COUNTED_MAX: usize = 10_000;
-/// Maximum number of damaged rows that one scan skips.
+/// Maximum number of corrupt rows that one scan skips.
 pub(crate) const DAMAGED_SKIPPED_MAX: usize = 240;
 
-/// The result of a read that skips damaged rows.
+/// The result of a read that skips corrupt rows.
 pub(crate) struct ReadableRows<T> {
     /// (row key, decoded row).
     pub(crate) rows: Vec<(Vec<u8>, T)>,
-    /// Row keys of the damaged rows in between.
+    /// Row keys of the corrupt rows in between.
     pub(crate) damaged: Vec<Vec<u8>>,
     /// Where to continue. None at the end of the range.
     pub(crate) next: Option<Vec<u8>>,
@@ -106,7 +108,7 @@ pub(crate) struct ReadableRows<T> {
 /// What [`RowsExt::scan_readable`] calls for each row: (row key, value).
 pub(crate) type TryVisit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError> + 'a;
 
-/// Returns the row key directly after another.
+/// Returns the smallest row key that is greater than `row_key`.
 pub(crate) fn after(row_key: &[u8]) -> Vec<u8> {
     [row_key, &[0]].concat()
 }
@@ -120,21 +122,21 @@ pub(crate) struct Bucket {
     /// The canonical id of its owner.
     pub(crate) owner: UserId,
     pub(crate) quota: Quota,
-    /// Its versioning. None if it was never set: then each key has one version.
+    /// `None` if versioning was never enabled or suspended. Each key then has one version.
     pub(crate) versioning: Option<Versioning>,
     pub(crate) lock: Option<ObjectLock>,
     /// Whether the changes of its keys are written to a journal.
     pub(crate) has_journal: bool,
     /// Whether it has replication rules.
     pub(crate) is_replicated: bool,
-    /// Who causes the changes of this call, for the journal.
+    /// The source of this call's changes, which is recorded in the journal.
     pub(crate) changed_by: Option<Box<ChangeSource>>,
     pub(crate) snapshots: BucketSnapshots,
 }
 
 impl Bucket {
-    /// Takes the version id from a snapshot's object if it is read through a link, which has no
-    /// versioning.
+    /// Clears the version id and arrival time if the bucket is unversioned. A link to a snapshot is
+    /// unversioned even if the snapshot's objects have version ids.
     pub(crate) fn hide_version(&self, head: &mut KeyHead) {
         if self.versioning.is_none() {
             (head.version, head.arrived_ms) = (None, None);
@@ -147,19 +149,18 @@ impl Bucket {
     }
 }
 
-/// What every call is checked against, and the defaults of buckets.
+/// The cluster-wide values that every call is checked against, and the defaults for buckets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ClusterSettings {
     /// Counts changes of users and access keys.
     pub(crate) access_version: u64,
-    /// The cluster's defaults.
     pub(crate) defaults: DefaultsRow,
-    /// Whether a log entry from before feature level 6 is being applied. Its stored reply must keep
-    /// its bytes, so it cannot name [`wire::storage::block::Replication::PinnedOne`].
+    /// Whether the log entry being applied predates feature level 6. Its stored reply must stay
+    /// byte-identical, so it must not contain [`wire::storage::block::Replication::PinnedOne`].
     pub(crate) is_before_pinning: bool,
 }
 
-/// Reading decoded rows.
+/// Typed reads on top of `Rows`.
 pub(crate) trait RowsExt: Rows {
     /// Returns the decoded row.
     fn row<T: DeserializeOwned>(
@@ -200,9 +201,10 @@ pub(crate) trait RowsExt: Rows {
         fault.map_or(Ok(rows), Err)
     }
 
-    /// Calls `visit` for the readable rows of `[from, to)` until it breaks. Returns the keys of the
-    /// damaged rows. Fails if there are more than [`DAMAGED_SKIPPED_MAX`]. This is only for reads,
-    /// never for apply.
+    /// Calls `visit` for the readable rows of `[from, to)` until it breaks, and returns the row
+    /// keys of the corrupt rows. Fails if there are more than [`DAMAGED_SKIPPED_MAX`].
+    ///
+    /// Never call this from `apply`: corruption is local to a replica, so replicas would diverge.
     fn scan_readable(
         &self,
         table: Table,
@@ -286,7 +288,6 @@ pub(crate) trait RowsExt: Rows {
         Ok(count as u64)
     }
 
-    /// Returns what every call is checked against.
     fn current(&self) -> Result<ClusterSettings, StoreError> {
         Ok(ClusterSettings {
             access_version: self.row(META, META_ACCESS_VERSION)?.unwrap_or(0),
@@ -298,35 +299,34 @@ pub(crate) trait RowsExt: Rows {
 
 impl<R: Rows + ?Sized> RowsExt for R {}
 
-/// A command that is being applied.
+/// The context in which one command is applied.
 pub(crate) struct Txn<'a, 'b> {
     pub(crate) batch: &'a mut WriteBatch<'b>,
-    /// Its Raft index.
+    /// The command's Raft index.
     pub(crate) index: u64,
-    /// The feature level at which it was logged. It is applied by the rules of that level.
+    /// The feature level at which the command was logged, and by whose rules it is applied.
     pub(crate) level: FeatureLevel,
-    /// Its time.
+    /// The command's time (see `cluster::time`).
     pub(crate) now_ms: UnixMs,
     /// The modification time of the versions that it adds. See [`Self::backdate`].
     pub(crate) modified_ms: UnixMs,
-    /// When those versions were renamed in the store that they come from.
+    /// The rename time that those versions had in their source store.
     pub(crate) renamed_ms: Option<UnixMs>,
-    /// Where these times are from, if they are not the command's own.
+    /// The times that the command supplied, if it backdates its versions.
     pub(crate) given_time: Option<GivenTime>,
     /// The time from which a default retention counts. It is later than `now_ms` while the clock is
     /// behind.
     pub(crate) retention_ms: UnixMs,
-    /// The latest time of any command.
+    /// The latest time of any command so far. It orders versions.
     order_ms: UnixMs,
-    /// What calls are checked against.
     pub(crate) current: ClusterSettings,
-    /// Changes of the counters by earlier commands that are not written to their rows yet.
+    /// Usage deltas of earlier commands in this batch, which are not in the rows yet.
     pub(crate) pending: &'a UsageDeltas,
-    /// Changes of the counters, kept only if the command succeeds.
+    /// Usage deltas of this command. They are kept only if it succeeds.
     pub(crate) usage: UsageDeltas,
-    /// Whether quotas refuse nothing of what the command does from now on.
+    /// Whether quota checks are skipped for the rest of the command.
     pub(crate) ignores_quotas: bool,
-    /// The entry of the bucket that the command may create in a further group.
+    /// In a secondary OM group: the directory entry of the bucket that the command may create.
     reservation: Option<Box<DirectoryEntry>>,
     ordinal: u32,
     rows_written: usize,
@@ -360,7 +360,7 @@ impl Txn<'_, '_> {
         self.batch.delete(table, row_key)
     }
 
-    /// Deletes a row that may be damaged. See [`WriteBatch::discard`].
+    /// Deletes a row that may be corrupt. See [`WriteBatch::discard`].
     pub(crate) fn discard(&mut self, table: Table, row_key: &[u8]) -> Result<bool, StoreError> {
         self.rows_written += 1;
         self.batch.discard(table, row_key)
@@ -387,9 +387,9 @@ impl Txn<'_, '_> {
         VersionId { index: self.index, ordinal: 0, order_ms: None }
     }
 
-    /// Gives the versions that this command adds the time that they had in another store. Their
-    /// places and their default retention still come from the command's time.
-    /// `attributes` are those of the new object, and None for delete markers.
+    /// Gives the versions that this command adds the timestamps that they had in another store.
+    /// Their sort order and default retention still derive from the command's time. `attributes`
+    /// are those of the new object, or `None` for a delete marker.
     pub(crate) fn backdate(
         &mut self,
         bucket: &Bucket,

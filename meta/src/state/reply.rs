@@ -10,7 +10,7 @@ use wire::om::{
 };
 use wire::storage::block::Pipeline;
 
-/// Ids lent by one command. The leader adds the token.
+/// The block ids of a new loan. The leader adds the block token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lent {
     pub(crate) id: LoanId,
@@ -26,9 +26,9 @@ pub(crate) struct Lent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
 pub(crate) enum Reply {
-    /// Done, with nothing to say.
+    /// Success without a result.
     Done,
-    /// The request does not fit the state.
+    /// The request is not valid in the current state.
     Rejected(Rejection),
     /// See `OpenSession`.
     Session(SessionId),
@@ -49,7 +49,7 @@ pub(crate) enum Reply {
     Completed(UploadCompleted),
     /// See `BeginHandover`: None if nothing is due.
     Handover(Option<HandoverRow>),
-    /// How many items were done. More may be left.
+    /// How many items were processed. More may remain.
     Worked(u32),
     /// See `ChangeSettings`.
     SettingsChanged(SettingsChanged),
@@ -64,7 +64,7 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    /// Returns the sentences for people that its rejections contain.
+    /// Returns the human-readable messages of the rejections in this reply.
     pub(super) fn messages(&mut self) -> impl Iterator<Item = &mut String> {
         let (whole, outcomes) = match self {
             Self::Rejected(rejection) => (Some(rejection), Default::default()),

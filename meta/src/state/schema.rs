@@ -1,12 +1,11 @@
 //! The ordered list of OM's tables. Each topic defines its tables, row keys and rows in its own
 //! `schema`. Their encoding is a stable format (docs/formats/om.md).
 //!
-//! Row keys are big-endian. Rows that belong together have a common prefix, so the keys of a
-//! bucket, the parts of an upload and the blocks of a container are each one range. Rows are
-//! MessagePack arrays. New fields are appended and have a default. Fields are never moved or
-//! removed.
+//! Row keys are big-endian. Related rows share a prefix, so the keys of a bucket, the parts of an
+//! upload and the blocks of a container are each one contiguous range. Rows are MessagePack arrays.
+//! New fields are appended and have a default. Fields are never moved or removed.
 //!
-//! Not here: the CRC over key and value of every row (consensus adds and verifies it).
+//! The `store` crate adds and verifies a CRC over the key and value of every row.
 
 use store::Table;
 

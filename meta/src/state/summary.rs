@@ -1,4 +1,4 @@
-//! What the report of a recovery says about rows and commands.
+//! Describes commands and rows for the report of a recovery, which tells the operator what is lost.
 
 use consensus::CommandSummary;
 
@@ -16,7 +16,7 @@ pub(crate) fn locked_bucket(table: &str, row_key: &[u8], value: &[u8]) -> Option
     Some(String::from_utf8_lossy(name).into_owned())
 }
 
-/// Describes a command. Its change is what a client would have to repeat.
+/// Describes a logged command. `change` is set if a client would have to redo the command.
 pub(crate) fn describe(command: &[u8]) -> CommandSummary {
     let Some((stamp, command)) = Command::decode(command) else { return CommandSummary::default() };
     let command = match command {

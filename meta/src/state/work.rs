@@ -1,13 +1,15 @@
-//! Work that is too large for one command. It is queued in rows and done by several bounded
-//! commands.
+//! Executes deferred work in bounded steps.
 //!
-//! The leader's worker names the next row. Apply does as much of its work as fits into one command,
-//! and then updates or deletes the row. Rows of the second queue first wait for the delete grace,
-//! because readers may still page through their block lists.
+//! Commands are applied one at a time. A command that released all blocks of a 5 TiB object would
+//! therefore stall every other write. Instead, it only adds a row to the `work` table (see
+//! `cluster::work_queue`). The leader's `workers::reclaim` then proposes `WorkOff` for the next due
+//! row. Each `WorkOff` does as much as fits into one command, and then stores the remaining work or
+//! deletes the row. The progress is replicated, so it survives a crash or a change of leader.
 //!
-//! Invariant: each step leaves less work or deletes the row, so the queue becomes empty.
+//! There are two queues. Work in the first is due immediately. Work in the second waits for the
+//! deletion grace period, because it removes block lists that downloads may still be reading.
 //!
-//! Not here: when steps run (see `workers`).
+//! Invariant: each step reduces the remaining work or deletes its row, so the queues drain.
 
 use consensus::Priority;
 use serde::de::IgnoredAny;
@@ -44,10 +46,10 @@ const STEP_PART_ROWS_MAX: usize = 440;
 /// Maximum number of uploads that one step drops. Each takes four rows.
 const STEP_UPLOADS_MAX: usize = 100;
 
-/// Returns the row key of the next work that is due and is not marked as damaged.
+/// Returns the row key of the next work that is due and is not marked as corrupt.
 ///
-/// Due work is taken in the order in which it was queued, whether or not it had to wait for the
-/// delete grace. Otherwise a steady supply of snapshot sweeps would keep all other work waiting.
+/// Due work from both queues is taken in the order in which it was queued. If the immediate queue
+/// had priority, a steady supply of snapshot sweeps would starve the other queue.
 pub(crate) fn next_due(
     rows: &impl Rows,
     grace: Cutoff,
@@ -60,7 +62,7 @@ pub(crate) fn next_due(
         let row: WorkRow = decode(WORK, &row_key, &value)?;
         due.extend(grace.covers(&row_key[1..], row.queued_ms).then_some(row_key));
     }
-    // The Raft index follows the queue's byte.
+    // The first byte selects the queue, and the Raft index follows.
     Ok(due.into_iter().min_by(|one, other| one[1..].cmp(&other[1..])))
 }
 
@@ -82,13 +84,12 @@ fn next_of(
     }
 }
 
-/// Do the next bounded piece of queued work.
+/// Executes one bounded step of the work in this row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WorkOff {
     pub(crate) row_key: ByteBuf,
 }
 
-/// Does the next piece of the work in a row.
 impl Apply for WorkOff {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
@@ -164,7 +165,7 @@ fn release(
     Ok((!rest.is_empty()).then_some(Work::Release { write_id, blocks: rest }))
 }
 
-/// Releases the next blocks of a write's `layout` rows, from the byte `from` on.
+/// Releases the next blocks in a write's `layout` rows, starting at byte offset `from`.
 fn release_layout(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -281,7 +282,8 @@ fn drop_uploads(txn: &mut Txn<'_, '_>, bucket: BucketId) -> Result<Option<Work>,
     Ok((!is_last).then_some(Work::Uploads { bucket }))
 }
 
-/// Ends the loans first. Then drops the staged blocks, the stored replies and the session itself.
+/// Does one step of cleaning up an ended session: first its loans, then its staged blocks, its
+/// stored replies, and finally the session row.
 fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<Work>, StoreError> {
     let prefix = session.to_be_bytes();
     let end = end_of(&prefix);

@@ -1,15 +1,16 @@
-//! Measures the age of rows on the steady clock.
+//! Measures the age of rows without trusting their timestamps.
 //!
-//! A row that a wrong clock dated in the future would wait for that date, and block the queue
-//! behind it. So a worker also notes when it saw each applied index. Whatever was written up to
-//! that index is at least as old as the note.
+//! Freed blocks wait in a queue, in log order, until their grace period is over. If a wrong clock
+//! dated one of them a year ahead, it would block the queue for a year. So a worker also samples
+//! the applied Raft index against the monotonic clock. If index 500 was applied an hour ago, every
+//! row written up to that index is at least an hour old, whatever its timestamp says.
 //!
-//! Not here: notes of earlier terms. A new leader counts from its start.
+//! The samples are only in memory, so a new leader counts from the start of its term.
 
 use std::collections::VecDeque;
 
-/// Number of notes per age. A row is found late by at most this fraction of the age, plus a
-/// worker's interval.
+/// Number of samples per `age_ms`. A row is found late by at most this fraction of the age, plus
+/// the worker's interval.
 const NOTES: u64 = 32;
 
 /// When indexes were applied.

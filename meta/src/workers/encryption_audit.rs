@@ -1,13 +1,13 @@
 //! Finds the objects whose encryption key is lost.
 //!
 //! OM group 0 holds the encryption keys of all groups. If it is restored from a backup, the other
-//! groups keep objects that were encrypted with later keys. A recovery keeps every key that it can
-//! find, but the only copy may have been destroyed. The blocks and rows of such an object are
-//! intact, so no other check notices that it cannot be read.
+//! groups keep objects that were encrypted with later ones. A recovery keeps every encryption key
+//! that it can find, but the only copy may have been destroyed. The blocks and rows of such an
+//! object are intact, so no other check notices that it cannot be read.
 //!
-//! So once group 0 has been recovered, the other groups have it open the data key of each of their
-//! encrypted objects. This is the first step of the next complete pass of `reconciliation`, and of
-//! later ones for as long as any object is lost.
+//! So after a recovery of group 0, each other group asks group 0 to decrypt the data key of every
+//! encrypted object. This is the first step of the next full pass of `reconciliation`, and of later
+//! passes for as long as any object cannot be decrypted.
 
 use std::ops::ControlFlow;
 
@@ -153,7 +153,7 @@ fn object_in(table: Table, row_key: &[u8], value: &[u8]) -> Result<Option<KeyRow
     })
 }
 
-/// Returns the call that opens an object's data key, if OM has sealed it.
+/// Returns the call that decrypts an object's data key, if OM encrypted that key.
 fn opening_of(row: &KeyRow) -> Option<OpenDataKey> {
     let encryption = row.rest.attributes.encryption.as_ref()?;
     let key = match &encryption.holder {
@@ -166,7 +166,7 @@ fn opening_of(row: &KeyRow) -> Option<OpenDataKey> {
     is_sealed_by_om.then(|| OpenDataKey { key: key.to_owned(), sealed: encryption.sealed.clone() })
 }
 
-/// Names the objects among the findings that still exist. `None` if there is nothing to report.
+/// Lists the objects among the findings that still exist. `None` if there is nothing to report.
 pub(crate) fn undecryptable_rows(
     view: &ReadView,
     findings: &EncryptionFindings,

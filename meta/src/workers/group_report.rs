@@ -1,5 +1,5 @@
-//! Reports to group 0 every second, and corrects the directory if it is wrong. Only further groups
-//! have this worker.
+//! Reports to OM group 0 every second, and corrects the bucket directory if it differs from this
+//! group's buckets (see `directory`). Only secondary groups run this worker.
 
 use std::sync::Arc;
 

@@ -1,14 +1,13 @@
-//! The inspection shows operators the damaged rows that the scrub of the state has found. Without
-//! it, they would hear from users about them.
+//! Two workers that support integrity checks.
 //!
-//! SCM also asks for the live blocks of single containers, before it gives up one of their
-//! replicas.
+//! `Inspection` publishes the damaged rows that the scrub of OM's state has found, so that
+//! operators learn of them before users do. It does so only on a sole voter. An OM replica with
+//! peers quarantines itself when it reads a damaged row (see `server`), and this worker must not
+//! stop several replicas at the same time. `state::recovery::damage` removes damaged rows.
 //!
-//! Damaged rows are recorded only on a sole voter. A replica with peers ends itself when it meets
-//! one (see `server`), and the inspection must not end several replicas at once.
-//!
-//! Not here: missing blocks (see `reconciliation`), how damaged rows are removed (see
-//! `state::damage`).
+//! `BlockLists` sends SCM the live blocks of a container on request. Before SCM drops a replica of
+//! the container, it has the remaining ones read those blocks back, and only OM knows which blocks
+//! are live.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -30,15 +29,15 @@ use crate::state::after;
 use crate::state::blocks::schema::{BLOCK, BlockRow, BlockState};
 use crate::state::encoding::decode;
 
-/// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all
-/// before it answers.
+/// A list for SCM ends once its blocks total this many bytes, because a datanode reads them all
+/// before it replies.
 const LIST_BYTES: u64 = 512 << 20;
-/// Milliseconds between two turns that find nothing to do.
+/// Interval between checks while there is no work.
 const INTERVAL_MS: u64 = 1000;
 /// How long a failed list is reported while SCM asks for no list, in milliseconds.
 const FAILURE_KEPT_MS: u64 = 60_000;
 
-/// Takes over the damaged rows that the scrub has named.
+/// Publishes the damaged rows that the scrub has found.
 pub(super) struct Inspection;
 
 impl Worker for Inspection {
@@ -61,7 +60,7 @@ impl Worker for Inspection {
 /// Sends the lists of live blocks that SCM has asked for.
 pub(super) struct BlockLists {
     memory: Arc<LeaderMemory>,
-    /// The failure of the last turn that had work, and its time in steady milliseconds.
+    /// The failure of the last iteration that had work, and its time in monotonic milliseconds.
     failure: Option<(Failure, u64)>,
 }
 
@@ -108,8 +107,8 @@ async fn send_list(
     memory: &LeaderMemory,
     request: BlockListRequest,
 ) -> Result<(), Failure> {
-    // The view is linearizable, because SCM may give up the last copy of a block that the list
-    // leaves out.
+    // The view must be linearizable, because SCM may drop the last copy of a block that the list
+    // omits.
     let blocks =
         om.read_many(false, move |view| Ok(list_live(view, request)?)).await.map_err(failure_of)?;
     memory.call(LiveBlockList { ticket: request.ticket, blocks, group: om.config().group }).await

@@ -1,14 +1,16 @@
-//! Keeps the journals of an account, with their failures, within its quota.
+//! Keeps an account's change journals and failed deliveries within its quota.
 //!
-//! They may take what the account's objects and metadata leave of the quota, and [`ALLOWANCE_BYTES`] more. No
-//! request is refused for them. Instead this worker drops, in this order:
+//! A journal grows while its target is down, so an account could use it to fill OM's disk. Journals
+//! may use the part of the quota that the account's objects and metadata leave free, plus
+//! [`ALLOWANCE_BYTES`]. No request is rejected because of them. Instead this worker drops, in this
+//! order:
 //!
-//! 1. changes that only a watch keeps,
-//! 2. failed events, so that objects which a target refuses do not push out the changes of others,
-//! 3. changes that wait for a target.
+//! 1. changes that are kept only for a watch,
+//! 2. failed events, so that events which a target rejects do not displace deliverable ones,
+//! 3. changes that are waiting for delivery.
 //!
-//! Dropped events are counted. Replication loses nothing, because it compares all keys afterwards.
-//! Its failures do not count, because each belongs to a key.
+//! Dropped events are counted. Replication catches up by comparing all keys with the target. Its
+//! failures are not charged, because each belongs to a key.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -34,11 +36,11 @@ use crate::state::{RowsExt, StateError, end_of};
 
 /// How many bytes the journals of an account may take beyond its quota.
 const ALLOWANCE_BYTES: u64 = 2_000_000;
-/// The least charge for a row in bytes. Legacy journals do not know the sizes of their rows.
+/// The minimum charge for a row. Legacy journals do not record the sizes of their rows.
 const ROW_BYTES_MIN: u64 = 100;
-/// Milliseconds between two turns. A journal can exceed its bound for this long.
+/// Milliseconds between iterations. A journal can exceed its bound for this long.
 const INTERVAL_MS: u64 = 1000;
-/// Maximum number of rows of an account that one turn reads to learn their sizes. If there are
+/// Maximum number of rows of an account that one iteration reads to learn their sizes. If there are
 /// more, each is charged like the largest.
 const MEASURED_ROWS_MAX: u64 = 200_000;
 
@@ -48,7 +50,7 @@ pub(super) struct JournalQuota;
 struct ChargedJournal {
     bucket: BucketId,
     row: JournalRow,
-    /// Those that send events.
+    /// The subscriptions that send events, as opposed to replicating.
     notifying: Vec<StoredSubscription>,
     /// The first change that a target needs.
     first_waiting: u64,
@@ -117,8 +119,8 @@ pub(crate) fn due(rows: &impl Rows) -> Result<Vec<LimitJournal>, StateError> {
     Ok(commands)
 }
 
-/// Adds the commands after which the journals of one account take at most `bytes_max`. In each step
-/// the largest journal loses first.
+/// Adds the commands that shrink one account's journals to at most `bytes_max`. Within each of the
+/// three categories, the largest journal is trimmed first.
 fn shorten(mut journals: Vec<ChargedJournal>, bytes_max: u64, commands: &mut Vec<LimitJournal>) {
     let mut excess =
         journals.iter().map(ChargedJournal::bytes).sum::<u64>().saturating_sub(bytes_max);
@@ -171,7 +173,8 @@ impl ChargedJournal {
         }
     }
 
-    /// Charges the rows that targets need with their average size, if there are at most `rows_left`.
+    /// Charges the rows that targets need with their average size, if there are at most
+    /// `rows_left`.
     fn measure(&mut self, rows: &impl Rows, rows_left: &mut u64) -> Result<(), StoreError> {
         let Some(left) = rows_left.checked_sub(self.waiting() + self.failures()) else {
             return Ok(());
@@ -211,7 +214,7 @@ impl ChargedJournal {
         self.row.largest.change.max(ROW_BYTES_MIN)
     }
 
-    /// Returns the charge for all that targets need.
+    /// Returns the charge for the undelivered changes and the failures.
     fn needed_bytes(&self) -> u64 {
         self.waiting() * self.waiting_bytes + self.failures() * self.failure_bytes
     }

@@ -1,12 +1,29 @@
-//! The lease keeper compares OM's leases with SCM's, and asks for new ones before they are needed.
+//! Keeps OM supplied with block ids, and its leases consistent with SCM's.
 //!
-//! Every turn compares both lists, also the first one of a term. Leases that SCM has ended are
-//! ended here too. Leases that SCM granted to an earlier leader, but that were never logged, are
-//! returned.
+//! A *lease* is a range of block ids in an open container, which SCM grants and OM lends to
+//! gateways (see `calls::loan`). To keep SCM off the write path, this worker requests a new lease
+//! whenever fewer than 8,192 ids are left for a replication type that is in use.
 //!
-//! The comparison also tells SCM the store's default replication, to which SCM raises containers.
+//! SCM and OM each record a lease in their own Raft log, so the two can disagree. For example, SCM
+//! grants a lease, and OM's leader fails before it logs it. Nothing would ever use or return that
+//! lease. So every iteration, by default once a second, starts by comparing both lists
+//! (`SyncLeases`):
 //!
-//! Not here: which lease a loan comes from (see `calls::loan`).
+//! ```text
+//!   in SCM                      in OM              action
+//!   granted                     unknown            return it to SCM
+//!   container no longer open    active             end it, so that no more ids are lent
+//!   granted                     ended or used up   return it, then delete its row
+//! ```
+//!
+//! Two rules make this safe:
+//! * Grants and comparisons are serialized by `LeaderMemory::leasing`, so a lease that is about to
+//!   be logged is never mistaken for a lost one.
+//! * A retry of a grant has the same request number, so that SCM can recognize it.
+//!
+//! The same call tells SCM the default replication, to which SCM raises containers with fewer
+//! replicas. Its reply brings the block token keys, the erasure code, whether space is short, and
+//! requests for block lists and for reconciliation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,7 +82,8 @@ impl Worker for LeaseKeeper {
 
         let synced = sync(om, memory).await;
         memory.set_lease_error(None, synced.as_ref().err().cloned());
-        // A lease would make a new SCM look as if it had served another OM.
+        // Until SCM has said whether it is new too, request no lease. That would make a new SCM
+        // look as if it had served another OM.
         let topped_up = match synced.is_ok() || !holds_unknown_blocks(om)? {
             true => top_up_all(om, memory).await,
             false => Ok(0),
@@ -91,23 +109,23 @@ async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
 
     let mut replication = current.defaults.replication;
     if !is_named {
-        // If SCM has served an earlier OM, all of its blocks look like orphans. So they are held
-        // until SCM says that it is new too, or the operator confirms their loss.
+        // If SCM has served an earlier OM, all existing blocks look like orphans. So keep them
+        // until SCM reports that it is new too, or the operator confirms their loss.
         om.propose(NoteSalvage { leases: Vec::new() }).await.map_err(failure_of)?;
         replication = om.config().default_replication;
         om.propose(InitDefaults { replication }).await.map_err(failure_of)?;
     } else if om.config().default_replication == Replication::Three && may_grow(om)? {
         return grow(om, memory).await;
     }
-    // A further group gets the store's default with its number.
+    // A secondary group learns the default only when it first copies group 0's settings.
     if current.defaults.group == om.config().group {
         memory.expect(replication);
     }
     Ok(())
 }
 
-/// Whether the default is one replica only because the store began with one disk. This is judged
-/// from the rows on every turn, so it also holds after a restore of an early backup.
+/// Whether the default is one replica only because the store started with one disk. This is derived
+/// from the rows in every iteration, so it also works after a restore of an early backup.
 fn may_grow(om: &Om) -> Result<bool, Failure> {
     let (config, view) = (om.config(), om.applied_view()?);
     let defaults = view.current().map_err(|error| om.fault(&error))?.defaults;
@@ -124,7 +142,7 @@ async fn grow(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
     tracing::info!("the store has several disks now, so its default is three replicas");
 
     memory.expect(Replication::Three);
-    // SCM learns of it in the next turn.
+    // SCM learns of it in the next iteration.
     memory.keeper_wakeup.notify_one();
     Ok(())
 }
@@ -202,8 +220,8 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     }
 
     if !synced.unknown_to_om.is_empty() {
-        // SCM granted these leases, but its answer was lost before they were logged. Return them.
-        // They have no rows, so there is nothing to log.
+        // SCM granted these leases, but its reply was lost or never logged. Return them. They have
+        // no rows, so OM has nothing to log.
         memory.call(SyncLeases { ended: synced.unknown_to_om, ..request }).await?;
     }
     Ok(done)
@@ -279,8 +297,8 @@ async fn grant(
     Ok(id)
 }
 
-/// Returns a lease that passes a filter, in another container than `held`. It is an existing one or one
-/// that SCM grants.
+/// Returns a lease that passes the filter and is in none of the containers in `held`. Requests one
+/// from SCM if no existing lease fits.
 pub(crate) async fn extra_lease(
     om: &Om,
     memory: &LeaderMemory,

@@ -1,29 +1,36 @@
-//! The lifecycle worker removes what the rules of buckets name, or moves it to another storage
-//! class.
+//! Applies S3 lifecycle rules: expires objects, aborts old uploads and changes storage classes.
 //!
 //! ```text
-//!   choose a bucket -> read a page (`state::lifecycle`)
+//!   choose a bucket -> read a page (`state::objects::lifecycle`)
 //!     -> DeleteKeys, AbortUpload, MoveVersions -> pause -> the next page
 //! ```
 //!
-//! A bucket is scanned after each midnight, since all times of rules are midnights, and
-//! after each change of its configuration.
+//! Rules become due only at midnight, so a bucket is scanned after each midnight, and after each
+//! change of its configuration. The position is stored every ten seconds, so that the next leader
+//! can resume there. Repeating a step is harmless.
 //!
-//! Invariants:
-//! * It removes by the same commands as clients, and each names what was judged: the configuration
-//!   of the bucket, the version with its tags and lock, and how many newer ones a rule keeps. If
-//!   one of these has changed, OM refuses, and the next scan judges anew.
-//! * A clock that jumped forward removes nothing early: versions are judged by the time that ends
-//!   object locks.
-//! * It uses at most a quarter of the time of OM's log, unless it would fall behind: each round does
-//!   twice as much as others have written during the last one. While there are other writes it takes
-//!   small steps with long pauses, so that nobody waits for it, unless the datanodes are nearly
-//!   full.
+//! # Safety
 //!
-//! It stores its progress every ten seconds, so the next leader continues there. Steps that are
-//! done twice do no harm.
+//! A client may overwrite or retag an object between the scan and the deletion. So the worker uses
+//! the same commands as clients, with preconditions for everything that it evaluated: the bucket's
+//! configuration, the version with its tags and lock, and the number of newer versions that a rule
+//! keeps. If any has changed, the version is left for the next scan.
 //!
-//! Not here: what rules say ([`wire::object::lifecycle`]).
+//! Ages are evaluated against the lock clock (see `lock_clock`), so a system clock that jumps
+//! forward expires nothing early.
+//!
+//! # Throttling
+//!
+//! A rule can expire millions of objects on one day, and its commands share the Raft log with
+//! clients. So the worker proposes them in rounds, and pauses after each for three times as long as
+//! the round took. While clients are writing, and unless datanodes are nearly full, rounds are
+//! small and pauses are up to eight times as long.
+//!
+//! The worker must not fall behind a steady load either. So a pause ends early once clients have
+//! committed 64 commands, and the next round handles two versions for each of their commands, up to
+//! a limit.
+//!
+//! The rules themselves are in [`wire::object::lifecycle`].
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -72,11 +79,11 @@ use crate::state::{RowsExt, StateError, end_of};
 
 /// Maximum number of rows in a page. Reading them from memory takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
-/// Maximum number of removals and transitions in one turn.
+/// Maximum number of removals and transitions in one iteration.
 const ACTIONS_MAX: usize = 1024;
-/// Milliseconds between two turns while no bucket waits. A shorter day shortens it.
+/// Milliseconds between iterations while no bucket waits. A shorter day shortens it.
 const PAGE_INTERVAL_MS: u64 = 1000;
-/// How often the worker looks for buckets that wait. A shorter day shortens it.
+/// How often the worker checks for buckets that are due. A shorter day shortens it.
 const SCAN_INTERVAL_MS: u64 = 60_000;
 /// How often the progress is stored.
 const SAVE_INTERVAL_MS: u64 = 10_000;
@@ -84,12 +91,12 @@ const SAVE_INTERVAL_MS: u64 = 10_000;
 const IDLE_PAUSE_FACTOR: u32 = 3;
 /// The same while there are other writes.
 const BUSY_PAUSE_FACTOR: u32 = 8;
-/// Number of versions that a round removes or moves while there are few other writes, because these
-/// wait for it.
+/// Minimum number of versions per round while clients are writing. It is small, because their
+/// commands wait behind the round.
 const BUSY_ROUND: usize = 16;
 /// A pause ends when others have logged this many commands since the round began.
 const ROUND_WRITES_MAX: usize = 64;
-/// Maximum number of commands that a round proposes at once.
+/// Maximum number of commands that a round proposes concurrently.
 const ROUND_COMMANDS_MAX: usize = 16;
 /// The longest pause. A command can take long because a disk or a peer hangs.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -128,8 +135,8 @@ fn with_rules(view: &ReadView, names: Vec<BucketName>) -> Result<Vec<BucketInfo>
     Ok(buckets_with_rules)
 }
 
-/// Returns those of the buckets with rules that wait, the present one first, and where to continue
-/// in that. `stored` is the progress in the state.
+/// Returns the buckets that are due, in scan order, and the position at which to resume in the
+/// first. `stored` is the progress that was last saved.
 fn waiting(
     om: &Om,
     memory: &LeaderMemory,
@@ -176,7 +183,7 @@ fn read_died() -> Failure {
     Failure::new(Status::Internal, "a read has died")
 }
 
-/// Scans the buckets that are due, as far as one turn goes.
+/// Scans the buckets that are due, a bounded amount in each iteration.
 pub(super) struct LifecycleWorker;
 
 impl Worker for LifecycleWorker {
@@ -194,13 +201,13 @@ impl Worker for LifecycleWorker {
         if steady_ms() < memory.lifecycle.lock().next_scan_ms {
             return Ok(Progress::done(0));
         }
-        // A further group learns of a pause or a recovery from group 0.
+        // A secondary group learns of a pause or a recovery from group 0.
         om.check(memory, AccessCheck::default(), false).await.map_err(failure_of)?;
         if is_paused(om)? || super::is_restore_unconfirmed(om) {
             return Ok(Progress::done(0));
         }
 
-        // A bucket that is under way goes on without a look at all the others.
+        // Continue a bucket that is in progress without listing all the others.
         let view = om.applied_view()?;
         let progress = memory.lifecycle.lock().progress.clone();
         if let Some(LifecycleRow { bucket: Some(name), place: Some((id, place)), .. }) = progress
@@ -232,7 +239,7 @@ impl Worker for LifecycleWorker {
     }
 
     fn is_paused_by(&self, om: &Om) -> bool {
-        // If the row cannot be read, the turn fails and reports that.
+        // If the row cannot be read, the iteration fails and reports that.
         om.group()
             .view()
             .is_ok_and(|view| matches!(view.row::<u64>(META, META_LIFECYCLE_PAUSED), Ok(Some(_))))
@@ -240,7 +247,6 @@ impl Worker for LifecycleWorker {
     }
 }
 
-/// What came of a page.
 struct PageOutcome {
     rows: usize,
     /// Number of removals and transitions.
@@ -249,7 +255,7 @@ struct PageOutcome {
     has_more: bool,
 }
 
-/// Does what is due in the next page of a bucket.
+/// Runs the actions that are due in the next page of a bucket.
 async fn process_page(
     om: &Om,
     memory: &LeaderMemory,
@@ -311,14 +317,14 @@ async fn process_page(
 
     let done = run_actions(om, memory, info, found).await?;
     memory.lifecycle.lock().read.0 += rows as u64;
-    // The rest of a page that an operator has interrupted is for later.
+    // If an operator paused the worker during this page, repeat the page later.
     let next = if is_paused(om)? { Some(from) } else { next };
     let has_more = next.is_some();
     advance(om, memory, info, next, &done).await?;
     Ok(PageOutcome { rows, done: done.total(), has_more })
 }
 
-/// Remembers the progress, and stores it now and then.
+/// Updates the progress in memory, and periodically saves it.
 async fn advance(
     om: &Om,
     memory: &LeaderMemory,
@@ -350,7 +356,7 @@ async fn advance(
         }
 
         memory.saved_ms = steady_ms();
-        // The end of a bucket replaces a place inside it.
+        // A saved position inside a bucket must be overwritten when the bucket is finished.
         memory.is_changed = !is_finished;
         progress
     };
@@ -394,12 +400,12 @@ async fn run_actions(
         for (step, outcome) in steps.iter().zip(outcomes) {
             match outcome {
                 Ok(done) => count(&mut counts, done),
-                // The next scan judges by the present rules.
+                // The bucket has changed. The next scan evaluates its current rules.
                 Err(CallError::Rejected(Rejection::StaleBucket(_) | Rejection::NoSuchBucket)) => {
                     break 'rounds;
                 }
                 Err(CallError::Rejected(Rejection::DamagedRow)) if step.len() > 1 => {
-                    // One of them needs a damaged row. Take the others.
+                    // One of them needs a damaged row. Retry them one by one.
                     for found in *step {
                         begin_round(om, memory).await.map_err(failure_of)?;
                         match take_step(om, memory, info, std::slice::from_ref(found)).await {
@@ -410,7 +416,7 @@ async fn run_actions(
                     }
                 }
                 Err(CallError::Rejected(Rejection::DamagedRow | Rejection::NoSuchUpload)) => {}
-                // What frees space must not wait for what needs some.
+                // A full disk must not block the later actions that free space.
                 Err(CallError::Failed(failure))
                     if failure.status == Status::DiskFull && !step.iter().any(is_freeing) => {}
                 Err(error) => return Err(failure_of(error)),
@@ -434,8 +440,9 @@ async fn run_actions(
     Ok(counts)
 }
 
-/// Pauses in proportion to a round's duration, so that requests get most of the log. Returns how
-/// many commands others have logged since it began. Without them the log would end at `own_end`.
+/// Pauses in proportion to a round's duration, so that clients get most of the log's capacity.
+/// Returns how many other commands were applied since the round began. Without those, the applied
+/// index would be `own_end`.
 async fn pause(om: &Om, memory: &LeaderMemory, took_ns: u64, own_end: u64) -> usize {
     let others = || om.group().status().applied_index.saturating_sub(own_end) as usize;
     for count in 0..BUSY_PAUSE_FACTOR {
@@ -469,8 +476,8 @@ fn count<'f>(counts: &mut LifecycleCounts, found: impl IntoIterator<Item = &'f L
     }
 }
 
-/// Removes or moves versions by one command, or removes one upload. Returns those for which that
-/// was done.
+/// Removes or moves versions with one command, or aborts one upload. Returns the actions that took
+/// effect.
 async fn take_step<'f>(
     om: &Om,
     memory: &LeaderMemory,
@@ -512,7 +519,7 @@ async fn take_step<'f>(
     let deletion = DeleteKeys { context, bucket, keys, versions, modified_ms: None };
     let KeysDeleted { outcomes, .. } =
         check_session(memory, om.call_internal(memory, deletion).await)?;
-    // A version that has changed or is locked is judged again by the next scan.
+    // A version that has changed or is locked is evaluated again by the next scan.
     Ok(step
         .iter()
         .zip(outcomes)

@@ -1,18 +1,18 @@
 //! The leader's background workers. [`start`] lists them.
 //!
-//! Every step is bounded and idempotent. A step that fails is repeated at the next turn. Workers
-//! run only on the leader and are aborted when it stops leading. Two leaders at once do no harm,
-//! because only one of them can log a command. What the other asks of SCM is either recognized by a
-//! number that is in the log (batches of deletions), or corrected by the next comparison (leases
-//! that SCM granted or took back).
+//! Workers run only on the leader, and are aborted when it loses leadership. Every step is
+//! therefore bounded and idempotent, and a step that fails is retried in the next iteration.
 //!
-//! A turn that panics is a bug, which a wrong row may have triggered. The worker reports this in
-//! its status and tries again.
+//! A deposed leader may briefly run its workers alongside the new one. That is harmless, because it
+//! cannot commit a command. Its calls to SCM are either deduplicated by a number from the Raft log
+//! (deletion batches), or corrected by the next comparison (leases granted or returned).
 //!
-//! A damaged row does not stop the workers of a sole voter that cannot rebuild its state. They
-//! count the row, skip it for this term and continue. A replica with peers ends instead.
+//! A panic in a worker is a bug, possibly triggered by an invalid row. The worker reports it in its
+//! status and retries.
 //!
-//! Not here: what the commands do (see `state`).
+//! A replica with peers that reads a damaged row quarantines itself and is rebuilt from them. On a
+//! sole voter that cannot rebuild its state, workers record the row, skip it for the rest of the
+//! term, and continue.
 
 mod age;
 mod encryption_audit;
@@ -43,9 +43,9 @@ pub(crate) use lease_keeper::extra_lease;
 pub(crate) use lifecycle::{preview as preview_lifecycle, status as lifecycle_status};
 pub(crate) use reconciliation::{RECONCILIATION_WORKER, orphan_hold};
 
-/// The longest pause before a failed turn is repeated.
+/// The longest pause before a failed iteration is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum number of steps in one turn of a worker.
+/// Maximum number of steps in one iteration of a worker.
 const STEPS_MAX: usize = 64;
 /// Freed blocks are counted for operators up to this number.
 const BACKLOG_COUNTED_MAX: usize = 10_000;
@@ -75,13 +75,14 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
     running
 }
 
-/// Describes a pausable worker of OM, which repeats a failed turn soon.
+/// Describes a pausable worker of OM, which repeats a failed iteration soon.
 fn spec(name: &'static str, unit: &'static str, interval_ms: u64) -> Spec {
     let interval = Duration::from_millis(interval_ms.max(1));
     Spec { retry_interval: interval.min(RETRY_INTERVAL), ..Spec::new(name, unit, interval) }
 }
 
-/// Describes a turn that took `done` items from a queue. If it reached its limit, more are waiting.
+/// Describes an iteration that took `done` items from a queue. If it reached its limit, more are
+/// waiting.
 fn queue_progress(done: u64) -> Progress {
     Progress { has_more: done >= STEPS_MAX as u64, ..Progress::done(done) }
 }

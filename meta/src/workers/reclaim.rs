@@ -1,10 +1,13 @@
-//! Workers that remove what is no longer needed: silent sessions, old loans, completed uploads,
-//! queued work, freed blocks.
+//! Garbage collection: workers that expire idle sessions, old loans of block ids and the records of
+//! completed uploads, run the work queue, and pass freed blocks to SCM for deletion.
 //!
-//! A damaged row is counted and skipped for this term. An operator must deal with what it stands
-//! for.
+//! A freed block first waits for a grace period, so that downloads in progress can finish. Its
+//! deletion then spans two Raft groups, and must survive a crash between them. So OM commits a
+//! numbered batch (`BeginHandover`), sends it to SCM (`LogDeletions`), and only then drops the
+//! blocks' rows (`FinishHandover`). A new leader sends an unfinished batch again, and SCM ignores a
+//! number that it has seen.
 //!
-//! Not here: what the commands do (see `state`).
+//! A damaged row is recorded and skipped for the rest of the term. An operator must resolve it.
 
 use std::sync::Arc;
 
@@ -38,7 +41,7 @@ use crate::state::objects::schema::{UPLOAD_DONE, UploadDoneRow};
 use crate::state::reply::HandoverRow;
 use crate::state::work::{self, WorkOff};
 
-/// Number of rows that are read at once in the search for old ones.
+/// Number of rows per page in the scans for expired sessions and loans.
 const ROWS_SEEN_MAX: usize = 1000;
 
 /// Proposes a command for a worker. Returns None if the command fails on a damaged row.
@@ -65,14 +68,14 @@ fn mark_damaged(om: &Om, memory: &LeaderMemory, table: Table, row_key: &[u8]) {
     }
 }
 
-/// Returns which rows are older than `age_ms`, by their dates or on the steady clock.
+/// Returns the cutoff for rows older than `age_ms`, by timestamp or by the monotonic clock.
 fn older_than(om: &Om, log: &mut AgeLog, age_ms: u64) -> Result<Cutoff, Failure> {
     let index = om.applied_view()?.applied_index().map_err(|error| om.fault(&error))?;
     let until_index = log.old_index(index, clock::steady_ns() / 1_000_000, age_ms);
     Ok(Cutoff { before_ms: clock::now_ms().saturating_sub(age_ms), until_index })
 }
 
-/// Returns what was freed or queued so long ago that no reader needs it.
+/// Returns the cutoff for rows whose delete grace period is over.
 fn past_grace(om: &Om, ages: &mut AgeLog) -> Result<Cutoff, Failure> {
     if wire::planted::gc_without_grace() {
         return Ok(Cutoff::before(u64::MAX));
@@ -89,7 +92,7 @@ impl Worker for SessionExpiry {
 
     fn spec(&self, om: &Om) -> Spec {
         let essential = Some("the sessions and loans of dead gateways would pile up");
-        // A session ends late by at most a tenth of the silence.
+        // A session expires late by at most a tenth of the timeout.
         Spec {
             essential,
             ..spec("session-expiry", "sessions", om.config().session_silence_ms / 10)
@@ -124,7 +127,7 @@ impl Worker for SessionExpiry {
             }
         }
 
-        // This worker cannot be paused, so it keeps the metric current while deletion is.
+        // This worker cannot be paused, so the metric stays current even while deletion is paused.
         measure_backlog(om)?;
         Ok(Progress::done(done))
     }
@@ -352,7 +355,8 @@ impl Worker for UploadExpiry {
                 old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
             let old: Vec<ByteBuf> =
                 old.map(|(row_key, _)| ByteBuf::from(row_key.clone())).collect();
-            // Only younger rows follow a young one. But old ones may follow a row from the future.
+            // Rows are in log order, so the scan can stop at a recent one. But it must continue
+            // past a row that is dated in the future, because old rows may follow.
             let young = cutoff.before_ms..=clock::now_ms();
             let is_last = page.rows.last().is_none_or(|(_, row)| young.contains(&row.completed_ms));
 

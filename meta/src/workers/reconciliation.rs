@@ -1,25 +1,55 @@
-//! Reconciliation compares OM's blocks with those on the datanodes. It finds missing blocks and
-//! frees orphans.
+//! Reconciliation compares OM's block table with the blocks on the datanodes. It finds missing
+//! blocks and frees *orphans*, blocks that no row of OM accounts for.
 //!
-//! A pass sends a list of live blocks for every container of this OM group. Datanodes report to
-//! SCM the listed blocks that they lack, and the blocks that they have beyond the list. The pass
-//! fetches the latter and proposes to free them. It ends when all datanodes have answered or SCM
-//! has stopped waiting for them.
+//! Normally OM tracks every block from the loan of its id to its deletion. That breaks down when
+//! either side is rolled back. After OM is restored from a backup, the blocks of newer objects
+//! would occupy space forever. And if a disk loses blocks, nothing would notice until a client
+//! reads them.
 //!
-//! A pass begins a week after the last one, after a restore, when an operator asks for one, and when
-//! the replica of an open container has vanished. Its position is kept in a row, so neither a start
-//! nor a new leader makes it begin again.
+//! # A pass
 //!
-//! A *partial* pass covers the unsealed containers of a disk that may have gone back in time. It is
-//! not stored, and does not put off the next complete one.
+//! OM never calls a datanode, so SCM relays the comparison. For each container of this OM group:
 //!
-//! SCM's leader knows only from these lists which blocks were in containers that are gone. Such
-//! lists are repeated each minute, so that status names their keys under a new leader too.
+//! 1. The worker sends SCM the ids of the live blocks, in bounded lists (`CheckBlocks`).
+//! 2. The datanodes report to SCM which listed blocks they lack, and which unlisted ones they have.
+//!    SCM deals with the missing blocks, and queues the unlisted ones as *candidates*.
+//! 3. The worker fetches the candidates (`TakeOrphanCandidates`), and proposes to free those that
+//!    look like orphans (`FreeOrphans`).
 //!
-//! After a recovery of OM group 0, a pass also looks for objects whose encryption key is lost
-//! (see `encryption_audit`).
+//! The pass ends when all datanodes have replied or SCM has stopped waiting for them. It is limited
+//! to 20,000 blocks per second, and saves its position every ten seconds, so that it resumes after
+//! a restart or a failover.
 //!
-//! Not here: what is an orphan (see `state::orphan`), what happens about missing blocks (SCM).
+//! # Example
+//!
+//! OM lists blocks 1, 2 and 3 of a container, and a datanode has 1, 3, 4, 5 and 6. Block 2 is
+//! missing, and 4, 5 and 6 are candidates. But the list is out of date by now. Block 4 was
+//! committed after the list was made, and block 5 belongs to an upload in progress, so freeing
+//! either would destroy data. Block 4 is protected by its new row, and block 5 by the loan that
+//! covers its id. Only block 6 is freed.
+//!
+//! # Invariants
+//!
+//! * A datanode's report never frees a block. The state machine decides when it applies
+//!   `FreeOrphans`, from OM's rows at that moment (see `state::blocks::orphan`). The worker's own
+//!   check only avoids useless commands.
+//! * No orphan is freed while a restore awaits the operator's confirmation, because a better backup
+//!   may still own the block. Nor is one freed while OM knows of damaged rows.
+//!
+//! # When it runs
+//!
+//! A full pass starts a week after the last one (by default), after a restore, at an operator's
+//! request, and when a replica of an open container has vanished. While a restore is unconfirmed,
+//! passes are a minute apart. After a recovery of OM group 0, a full pass starts by searching for
+//! objects whose encryption key is lost (see `encryption_audit`).
+//!
+//! A *partial* pass covers the containers that are not yet sealed against new blocks on a disk that
+//! may have been rolled back. Its position is not saved, and it does not postpone the next full
+//! pass.
+//!
+//! If SCM has lost a container entirely, its leader knows the affected blocks only from OM's lists.
+//! So that container's lists are sent again every minute, and status can report the lost keys under
+//! a new SCM leader too.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -54,30 +84,29 @@ use crate::state::cluster::schema::{META, META_RECONCILIATION};
 use crate::state::recovery::restored::NoteReconciliation;
 use crate::state::recovery::schema::ReconciliationRow;
 
-/// The name of the worker.
 pub(crate) const RECONCILIATION_WORKER: &str = "reconciliation";
 
-/// Maximum number of blocks per second, so that it uses about a hundredth of a processor.
+/// Rate limit that keeps a pass at about 1% of a CPU.
 const BLOCKS_PER_SECOND: u64 = 20_000;
-/// Milliseconds between two turns without a pass.
+/// Milliseconds between iterations without a pass.
 const IDLE_INTERVAL_MS: u64 = 10_000;
-/// Milliseconds between two turns that wait for SCM or the datanodes.
+/// Milliseconds between iterations that wait for SCM or the datanodes.
 const WAITING_INTERVAL_MS: u64 = 250;
-/// Milliseconds between two passes while a restore is unconfirmed. Datanodes are still arriving, and
-/// the operator needs to know which keys are lost.
+/// Interval between passes while a restore is unconfirmed. Datanodes are still registering, and the
+/// operator needs to know which keys are lost.
 const RESTORE_PAUSE_MS: u64 = 60_000;
 /// Milliseconds between two commands that store the position of a pass.
 const SAVE_INTERVAL_MS: u64 = 10_000;
 /// Milliseconds between two lists of a container that is gone.
 const GONE_INTERVAL_MS: u64 = 60_000;
-/// Maximum number of such containers that are remembered. Status names only the first keys anyway.
+/// Maximum number of lost containers that are remembered. Status lists only the first keys anyway.
 const GONE_MAX: usize = 1000;
 
 /// Returns the pass that must begin, if any, and marks it as running.
 fn begin_pass(memory: &ReconciliationMemory) -> Option<Pass> {
     let mut state = memory.state.lock();
     state.is_running = state.is_due();
-    // An operator's request is stored at once, so that a new leader follows it.
+    // Save a requested pass immediately, so that a new leader continues it.
     let delay_ms = if std::mem::take(&mut state.is_requested) { 0 } else { SAVE_INTERVAL_MS };
     let containers = std::mem::take(&mut state.requested);
     if state.is_running {
@@ -92,8 +121,9 @@ fn steady_ms() -> u64 {
     clock::steady_ns() / 1_000_000
 }
 
-/// Asks for a pass if a datanode has nothing of an open container in which OM has blocks. SCM takes
-/// such a replica for one that was not written to yet. Returns whether all datanodes have registered.
+/// Requests a pass if a live datanode has not reported its replica of an open container in which OM
+/// has blocks. SCM cannot tell such a lost replica from one that was never written to. Returns
+/// false if the check must be repeated because datanodes have yet to register.
 async fn check_open(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
     let group = om.config().group;
     let (after, state) = (ContainerId(group.id(0)), Some(ContainerState::Open));
@@ -117,34 +147,34 @@ async fn check_open(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
     Ok(open.iter().flat_map(|it| &it.replicas).all(|it| it.liveness != LivenessInfo::Unknown))
 }
 
-/// A pass under way.
+/// A pass in progress.
 #[derive(Default)]
 struct Pass {
-    /// The containers of the present page that are not finished.
+    /// The unfinished containers of the current page.
     containers: BTreeSet<ContainerId>,
-    /// The id with which the next list of the first of them begins.
+    /// The block id at which the next list of the first of them starts.
     first: LocalId,
-    /// The last container of the present page. It is the highest id on the last page.
+    /// The last container of the current page, or `u64::MAX` on the last page.
     listed_until: ContainerId,
     /// The last container that is finished.
     finished: ContainerId,
     found: ReconciliationPass,
-    /// When the position is stored next, in steady milliseconds.
+    /// When the position is stored next, in monotonic milliseconds.
     save_ms: u64,
     is_partial: bool,
     /// The search for undecryptable objects, with which a complete pass begins.
     audit: EncryptionAudit,
 }
 
-/// Judges the waiting candidates and sends one list in each turn.
+/// Each iteration evaluates the queued orphan candidates and sends one list.
 pub(super) struct Reconciliation {
     memory: Arc<LeaderMemory>,
     pass: Option<Pass>,
     /// Whether the stored progress was read.
     is_loaded: bool,
-    /// Whether the replicas of the open containers were looked at in this term.
+    /// Whether `check_open` has completed in this term.
     has_checked_open: bool,
-    /// When the lists of containers that are gone are sent next, in steady milliseconds.
+    /// When the lists of containers that are gone are sent next, in monotonic milliseconds.
     gone_due_ms: u64,
 }
 
@@ -153,7 +183,7 @@ impl Reconciliation {
         Self { memory, pass: None, is_loaded: false, has_checked_open: false, gone_due_ms: 0 }
     }
 
-    /// Continues where the last leader was. With a damaged row, a new pass begins.
+    /// Resumes from the saved progress. If that row is damaged, a new pass starts.
     fn load(&mut self, om: &Om) -> Result<(), Failure> {
         let stored = om.applied_view()?.row(META, META_RECONCILIATION);
         let stored = stored.inspect_err(|error| drop(om.fault(error))).unwrap_or_default();
@@ -200,7 +230,7 @@ impl Worker for Reconciliation {
             self.gone_due_ms = steady_ms() + GONE_INTERVAL_MS;
         }
         if self.pass.is_none() && !self.has_checked_open {
-            // While SCM does not answer, the next turn asks again.
+            // While SCM does not answer, the next iteration asks again.
             self.has_checked_open = check_open(om, memory).await.unwrap_or(false);
         }
         if self.pass.is_none() {
@@ -223,10 +253,11 @@ impl Worker for Reconciliation {
             return Ok(Progress { has_more: true, ..Progress::done(checked) });
         }
 
-        // The keys come with the first comparison of leases, which notices an OM that began anew.
+        // Wait for the first comparison of leases, which brings the token keys. It detects an empty
+        // OM in front of an SCM that already has blocks.
         memory.wait_token_keys().await?;
 
-        // Candidates come first, so that SCM has room for the answers to further lists.
+        // Drain the candidates first, so that SCM has space for the replies to further lists.
         let (judged, awaits_more) = judge_waiting(om, memory, &mut pass.found).await?;
         if pass.containers.is_empty() && pass.listed_until.0 < u64::MAX {
             next_containers(om, memory, pass).await?;
@@ -269,7 +300,7 @@ fn pause_ms(om: &Om) -> Result<u64, Failure> {
     Ok(if is_restored { RESTORE_PAUSE_MS } else { om.config().reconciliation_interval_ms })
 }
 
-/// Stores the progress, if the disk has room for it. Otherwise work is repeated.
+/// Saves the progress. A full disk is ignored, at the cost of repeating work after a failover.
 async fn save(
     om: &Om,
     memory: &LeaderMemory,
@@ -302,8 +333,8 @@ pub(crate) fn orphan_hold(
     Ok(deletion_guard::of_orphans(rows)?.or(damage))
 }
 
-/// Frees the orphans among the blocks that wait at SCM. Returns how many blocks it judged, and
-/// whether more may come.
+/// Frees the orphans among the candidates that SCM has queued. Returns how many candidates it
+/// evaluated, and whether more may follow.
 async fn judge_waiting(
     om: &Om,
     memory: &LeaderMemory,
@@ -311,8 +342,8 @@ async fn judge_waiting(
 ) -> Result<(u64, bool), Failure> {
     let mut judged = 0;
     for _ in 0..STEPS_MAX {
-        // The view is older than SCM's answer. So a block that is deleted in the usual way either
-        // has its row in the view, or SCM knows of the deletion and leaves the block out.
+        // Take the view before calling SCM. Then a block that is being deleted normally either
+        // still has its row in the view, or SCM knows of the deletion and omits the block.
         let view = om.applied_view()?;
         let taken = memory.call(TakeOrphanCandidates { group: om.config().group }).await?;
         found.unanswered += taken.unanswered;
@@ -332,7 +363,7 @@ async fn judge_waiting(
         let (orphans, hold) = match looked {
             Ok(looked) => looked,
             Err(error @ StoreError::Corrupt { .. }) => {
-                // This records the damaged row, which holds back all further orphans.
+                // This records the damaged row, which stops all further freeing of orphans.
                 om.fault(&error);
                 found.held += count;
                 continue;
@@ -356,7 +387,7 @@ async fn judge_waiting(
     Ok((judged, true))
 }
 
-/// Turns to the next page of containers: those of SCM, and those in which OM has blocks.
+/// Loads the next page of containers: the union of SCM's and those in which OM has blocks.
 async fn next_containers(om: &Om, memory: &LeaderMemory, pass: &mut Pass) -> Result<(), Failure> {
     let group = om.config().group;
     let is_own =
@@ -369,7 +400,7 @@ async fn next_containers(om: &Om, memory: &LeaderMemory, pass: &mut Pass) -> Res
     let of_om = om.scan(move |view, deadline| containers_after(view, after, deadline)).await?;
     let (of_om, om_end) = of_om.map_err(|error| om.fault(&error))?;
 
-    // The page ends where the first of the two lists that is cut off does.
+    // Either list may be truncated. The page ends at the lower of their ends.
     let scm_end = of_scm.last().filter(|_| of_scm.len() >= PAGE_MAX as usize);
     let until = scm_end.map_or(om_end, |details| details.container.min(om_end));
 
@@ -445,7 +476,7 @@ async fn check(memory: &LeaderMemory, list: CheckBlocks) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Sends the next list of a container. Returns how many blocks it names, or `None` if SCM is busy.
+/// Sends the next list of a container. Returns its number of blocks, or `None` if SCM is busy.
 async fn send_list(
     om: &Om,
     memory: &LeaderMemory,

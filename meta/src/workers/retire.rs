@@ -1,11 +1,10 @@
-//! Container retirement: finds sealed containers that no block, loan or lease uses, declares them
-//! empty and tells SCM.
+//! Retires empty containers that are sealed (closed to new blocks), so that SCM can delete their
+//! replicas.
 //!
-//! SCM names candidates. OM alone decides, in apply and from its own tables. Apply records the
-//! decision in a row, so OM can safely tell SCM at once or after a crash. SCM keeps naming the
-//! container until it has logged the answer.
-//!
-//! Not here: the decision (see `state::lease`).
+//! SCM lists candidates, but only OM knows whether a block, a loan or a lease still uses a
+//! container. The state machine decides this from its own tables and records the decision in a row
+//! (see `state::blocks::lease`). The decision is permanent, so OM can safely tell SCM immediately
+//! or after a crash. SCM keeps listing the container until it has logged the result.
 
 use std::sync::Arc;
 
@@ -24,16 +23,16 @@ use crate::workers::reclaim;
 
 /// Maximum number of candidates per call.
 const CANDIDATES_MAX: u32 = 100;
-/// Maximum number of calls for candidates in one turn.
+/// Maximum number of calls for candidates in one iteration.
 const PAGES_MAX: usize = 16;
 
 /// Retires empty containers.
 ///
-/// Continues where the last turn stopped, so that containers that are still in use do not hide
+/// Continues where the last iteration stopped, so that containers that are still in use do not hide
 /// those after them.
 #[derive(Default)]
 pub(super) struct ContainerRetirement {
-    /// The last container that was looked at.
+    /// The last container that was checked.
     after: ContainerId,
 }
 
@@ -56,7 +55,7 @@ impl Worker for ContainerRetirement {
             for (container, is_empty) in look_up(om, candidates.clone()).await? {
                 match retire_one(om, memory, container, is_empty).await {
                     Ok(is_retired) => done += u64::from(is_retired),
-                    // SCM may refuse one container. The others can still be retired.
+                    // If SCM rejects one container, the others can still be retired.
                     Err(failure) => failed = Some(failure),
                 }
             }

@@ -1,7 +1,9 @@
-//! Goes through the schedules of snapshots, and proposes a command for each that has something to
-//! do. Accounts get equal shares of the rows that are read, so a costly one mostly delays itself.
+//! Takes and expires scheduled bucket snapshots.
 //!
-//! Not here: what is due (see `state::snapshot_schedule`).
+//! The worker cycles through all schedules, and proposes a command for each that is due (see
+//! `state::snapshots::snapshot_schedule`). Checking a schedule costs more the more snapshots its
+//! bucket has, so one account could delay all others. To prevent that, each account is charged for
+//! the rows that were read for it, and the account with the lowest charge is served next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,22 +24,22 @@ use crate::state::buckets::schema::{BucketRow, SCHEDULE};
 use crate::state::snapshots::snapshot_schedule::{self, RunSchedule};
 use crate::state::{RowsExt, StateError};
 
-/// The pause between turns in milliseconds. It is half the shortest interval of a schedule.
+/// The pause between iterations in milliseconds. It is half the shortest interval of a schedule.
 const INTERVAL_MS: u64 = 500;
-/// Number of rows after which a turn ends. Then 10,000 daily schedules take a minute.
+/// Number of rows after which an iteration ends. Then 10,000 daily schedules take a minute.
 const TURN_ROWS_MAX: usize = 1000;
-/// Maximum number of schedules that a turn queues, or finds queued already.
+/// Maximum number of schedules that an iteration queues, or finds queued already.
 const TURN_SCHEDULES_MAX: usize = 1000;
 
 #[derive(Default)]
 pub(super) struct ScheduleWorker {
-    /// The bucket id from which the next turn queues schedules.
+    /// The bucket id from which the next iteration queues schedules.
     next: u64,
     /// The buckets in `queues`. Each is there at most once.
     queued: BTreeSet<BucketId>,
-    /// The buckets of each account that wait to be looked at.
+    /// The buckets of each account that are waiting to be checked.
     queues: BTreeMap<UserId, VecDeque<BucketId>>,
-    /// The accounts in `queues`, ordered by the number of rows charged to them in all turns.
+    /// The accounts in `queues`, ordered by the number of rows charged to them in all iterations.
     accounts: BTreeSet<(u64, UserId)>,
 }
 
@@ -49,7 +51,7 @@ impl Worker for ScheduleWorker {
     }
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
-        // A doubtful clock expires nothing, but snapshots are still taken.
+        // While the clock is not trusted, snapshots are still taken but none expires.
         let judged_ms = check_clock(om).map_or(0, |()| om.lock_clock().now_ms());
         let due =
             self.next_due(&om.applied_view()?, judged_ms).map_err(|error| om.fault(&error))?;
@@ -61,7 +63,7 @@ impl Worker for ScheduleWorker {
 }
 
 impl ScheduleWorker {
-    /// Looks at the next schedules. Returns the buckets that have something to do.
+    /// Checks the next schedules. Returns the buckets that need a snapshot taken or expired.
     fn next_due(
         &mut self,
         view: &ReadView,

@@ -1,5 +1,5 @@
-//! Drops the changes that a watch has kept for a day, and ends a watch that nobody has used for a
-//! day.
+//! Trims the journals that are kept for watches, with which clients follow a bucket's changes. It
+//! drops changes after a day, and ends a watch that has not been used for a day.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::state::RowsExt;
 use crate::state::journal::changes::{self, TrimWatch};
 use crate::state::journal::schema::{JOURNAL, JournalRow};
 
-/// Number of turns in a day.
+/// Number of iterations in a day.
 const TURNS_PER_DAY: u64 = 24;
 
 pub(super) struct WatchExpiry;
@@ -30,7 +30,8 @@ impl Worker for WatchExpiry {
 
     async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
         check_clock(om)?;
-        // The use of a watch is logged only about once in each turn.
+        // Allow one extra interval, because the use of a watch is logged only about once per
+        // interval.
         let day_ms = om.config().lifecycle_day.ms();
         let before_ms = om.lock_clock().now_ms().saturating_sub(day_ms + day_ms / TURNS_PER_DAY);
 

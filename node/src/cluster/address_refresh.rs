@@ -1,15 +1,20 @@
-//! Remembers the addresses of other nodes across restarts.
+//! Keeps the addresses of other nodes current, and persists them across restarts.
 //!
-//! Voters move, so a node that knew only those from the time of its join could lose its cluster. Every
-//! node therefore polls the members of SCM and OM group 0, and keeps their addresses in its record.
+//! Voters move. A node that joined when A, B and C had the voters may restart after D, E and F have
+//! replaced them, and would then not find its cluster. Every node therefore polls the members of
+//! SCM and OM group 0, and stores their addresses in its node record.
+//!
+//! While a group has no leader, the worker falls back to the address exchange that
+//! `identity::addresses` describes.
 //!
 //! Invariants:
-//! * The addresses are hints. A node there must still prove the cluster key.
-//! * They are replaced only when both groups have a leader.
-//! * A node with metadata also remembers some datanodes. At its start, their stamps show whether the
-//!   metadata has advanced without it.
+//! * The addresses are only hints. A node at such an address must still prove that it has the
+//!   cluster key.
+//! * The stored list is replaced only when both groups have a leader.
+//! * A node with the OM role also stores the addresses of some datanodes. At startup, the committed
+//!   log positions on their disks show whether its metadata is behind (`recovery::rollback`).
 //!
-//! Not here: finding the leader (the crate `client`).
+//! Not here: finding the leader (`rpc::failover`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,25 +36,25 @@ use super::peers::OtherNodes;
 use crate::config::Group;
 use crate::identity::NodeIdentity;
 
-/// Time until the next request after the members have changed. Voters move in quick succession while
-/// a cluster forms. The time then doubles up to [`POLL_INTERVAL`].
+/// Time until the next request after the members have changed. Voters move in quick succession
+/// while a cluster forms. The time then doubles up to [`POLL_INTERVAL`].
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Time between two requests for the members.
+/// The polling interval while the membership is stable.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The same while there is no leader, or a node is down. It must be well below the time for which an
-/// empty node listens before it founds a store.
+/// The polling interval while there is no leader or a node is down. It must be well below
+/// `FOUNDING_DELAY`, for which an empty node listens before it founds a store.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a request may take. It covers an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of nodes that are down and are called at a time.
+/// Maximum number of down nodes that are called in one iteration.
 const DOWN_CALLS_MAX: usize = 16;
-/// Maximum number of unanswered requests between two warnings. This makes about one warning an hour.
+/// Maximum number of consecutive failed polls between two warnings.
 const POLLS_BETWEEN_WARNINGS_MAX: u32 = 360;
 /// Maximum number of remembered datanodes.
 const DATANODES_MAX: usize = 10;
 
-/// Returns a group as its leader sees it. The first call only finds the leader, to which the client
-/// then sends the second.
+/// Returns a group as its leader sees it. Any replica would answer `GetGroup`, so a leader-only
+/// call comes first to point the client at the leader.
 pub(crate) async fn leader_info(
     om: &OmRouter,
     scm: &dyn ScmService,
@@ -68,8 +73,8 @@ pub(crate) async fn leader_info(
     }
 }
 
-/// Regularly asks for the members, tells the clients, and saves them. Without a leader it searches for
-/// the other nodes instead.
+/// The worker that polls the members, and passes their addresses to the clients and the node
+/// record. Without a leader it searches for the other nodes instead.
 pub(crate) struct AddressRefresher {
     /// The client of group 0, which knows the members of the other groups.
     om: Arc<OmClient>,
@@ -91,8 +96,9 @@ impl AddressRefresher {
         }
     }
 
-    /// Takes the addresses from SCM's records. A node with a voter also calls those that are down.
-    /// They may have lost track of the cluster, or be about to found a new one on empty disks.
+    /// Adopts the addresses in SCM's node records. A node with a voter also calls the nodes that
+    /// are down, which may have lost track of the cluster or be about to found a new one on empty
+    /// disks.
     async fn follow_records(&mut self, mut all: Vec<NodeInfo>) {
         all.retain(|node| node.state != NodeState::Removed);
         let own = &self.others.own;
@@ -184,17 +190,18 @@ impl Worker for AddressRefresher {
     }
 }
 
-/// Limits a call that would otherwise search for a leader at addresses that may all be outdated.
+/// Applies a timeout to a call that could otherwise keep searching for a leader at outdated
+/// addresses.
 async fn in_time<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let late = |_| Err(Failure::new(Status::Retry, "timed out"));
     timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late)
 }
 
-/// Counts requests in a row that were not answered.
+/// Counts consecutive failed polls, to log warnings with exponential backoff.
 #[derive(Debug, Default)]
 struct WarningBackoff {
     failures: u32,
-    /// The unanswered request at which to warn next.
+    /// The failure count at which the next warning is logged.
     next: u32,
 }
 
@@ -231,8 +238,8 @@ fn addresses(group: &GroupInfo) -> impl Iterator<Item = HostPort> + '_ {
     group.members.iter().map(|member| member.member.address.clone())
 }
 
-/// Returns the node in the name of a datanode or a member. It is empty for one from the time before
-/// the cluster.
+/// Returns the node part of a datanode or member name such as `node1:/d1`. Returns an empty string
+/// for a bare path, which dates from when the node was a single server.
 pub(crate) fn node_of(name: &str) -> &str {
     name.split(":/").next().filter(|node| !node.contains('/')).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! Probes other nodes, and tells SCM which of them do not answer. So a link that does not work is
-//! noticed even if nobody uses it.
+//! Probes the nodes that SCM selects, and reports those that do not respond. This detects a broken
+//! network link even if it carries no traffic.
 //!
-//! Not here: probing (`rpc::health`), who is blamed (`scm`).
+//! Not here: the probes (`rpc::health`), deciding which node is at fault (`scm`).
 
 use std::sync::Arc;
 

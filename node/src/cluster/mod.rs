@@ -3,9 +3,9 @@
 //! Code map:
 //! * [`join`]: founding and joining a cluster;
 //! * `network`: the clients of all services, and the routes of the internal port;
-//! * `address_refresh`: remembers the addresses of other nodes. `peers`: surveys them without a
-//!   leader;
-//! * `link_check`: finds links that do not work.
+//! * `address_refresh`: keeps the addresses of other nodes current;
+//! * `peers`: queries other nodes directly, without a leader;
+//! * `link_check`: detects broken network links.
 
 pub(crate) mod address_refresh;
 pub mod join;

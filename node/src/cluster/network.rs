@@ -1,6 +1,6 @@
-//! How a node reaches the services of other nodes, and serves its own to them.
+//! Builds the clients for services on other nodes, and the routes of this node's internal port.
 //!
-//! Not here: starting the services (`roles`), the calls on the wire (`rpc::http`).
+//! Not here: starting the services (`roles`), the wire protocol (`rpc::http`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -69,7 +69,7 @@ impl Network {
     ) -> axum::Router {
         let verifier = Verifier::of_node(key, vec![self.own.clone()]);
         let replicas = served.peers.clone();
-        // Programs from before the first release cannot run beside this one (see `upgrade`).
+        // Pre-release versions cannot run alongside this one (see `recovery::upgrade`).
         verifier.require_level(move || {
             replicas.iter().map(|it| it.level()).fold(FeatureLevel::V0_5, Ord::max)
         });
@@ -125,8 +125,8 @@ impl Network {
         })
     }
 
-    /// Returns a client of OM's group 0 that knows the addresses of peers and follows the leader
-    /// that they name.
+    /// Returns a client of OM group 0 that starts with the known addresses and follows leader
+    /// hints.
     pub(crate) fn om(&self, local: Option<Arc<dyn OmService>>) -> Arc<OmClient> {
         let addresses = self.addresses(local.is_some());
         let connect = self.om_connector(OmGroupId::FIRST, local);
@@ -162,7 +162,7 @@ impl Network {
     }
 }
 
-/// Opens a port. `key` is the setting that the error message names.
+/// Binds a port. `key` is the setting to mention in the error message.
 pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<Listener> {
     explain_bind(Listener::bind(address).await, key, address)
 }

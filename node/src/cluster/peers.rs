@@ -1,7 +1,10 @@
-//! Asks the other nodes of a cluster who they are, and what they hold of the metadata. This needs no
-//! leader, so it is also how nodes find each other after a move (`identity::addresses`).
+//! Queries other nodes directly for their identity and for the metadata that they hold.
 //!
-//! Not here: their answers (`supervisor::service`), and what follows from those (`recovery`).
+//! Such a *survey* needs no Raft leader. It is used to detect a cloned node at startup, to collect
+//! committed log positions for rollback detection, to find sources for a recovery, and to find
+//! nodes whose address has changed (`identity::addresses`).
+//!
+//! Not here: responding to a survey (`supervisor::service`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +23,7 @@ use wire::host::HostPort;
 use crate::config::{Config, Group};
 use crate::identity::NodeIdentity;
 
-/// How long a node gets to answer. There are two rounds.
+/// The timeout of one node's reply. A survey has two rounds.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the name under which a node's running replica is read as an automatic backup.
@@ -31,7 +34,6 @@ pub(crate) fn replica_as_backup(node: &str) -> String {
 /// The answers of nodes, by their address.
 pub(crate) type NodeSurveys = BTreeMap<HostPort, NodeSurvey>;
 
-/// The other nodes of a cluster.
 pub(crate) struct OtherNodes {
     pub(crate) identity: Arc<NodeIdentity>,
     pub(crate) own: ProcessIdentity,
@@ -57,7 +59,7 @@ impl OtherNodes {
         NodeStub::new(self.transport.clone(), address.clone())
     }
 
-    /// Asks the remembered nodes, and then the members that they name.
+    /// Queries the known nodes, and then the members and leads in their replies.
     pub(crate) async fn survey(&self) -> NodeSurveys {
         self.survey_with([]).await
     }
@@ -113,7 +115,7 @@ impl OtherNodes {
         others.find(|it| self.own.yields_to(it)).map(|rival| self.explain_rival(rival))
     }
 
-    /// Returns the message with which this process stops in favour of another.
+    /// Returns the error message with which this process stops in favor of another.
     pub(crate) fn explain_rival(&self, rival: &ProcessIdentity) -> String {
         let ProcessIdentity { id, name, address, .. } = rival;
         match *id == self.own.id {

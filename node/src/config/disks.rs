@@ -1,7 +1,4 @@
-//! The keys `disks` and `metadata_dirs`: ranges such as `/d{1...4}`, and the settings that they
-//! cannot be combined with.
-//!
-//! Not here: what is on the disks (`disks`).
+//! Expands and validates `disks` and `metadata_dirs`, including ranges such as `/d{1...4}`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -98,8 +95,7 @@ fn expand_all(given: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
     Ok(dirs)
 }
 
-/// Appends the directories that a path with any number of ranges stands for. `{01...12}` keeps its
-/// leading zeros.
+/// Expands all ranges in a path, and appends the results. `{01...12}` keeps its leading zeros.
 fn expand(path: &Path, into: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     let parts = path.to_str().and_then(|text| {
         let (start, rest) = text.split_once("...")?;

@@ -1,6 +1,7 @@
 //! Lists the configuration that a node runs with, for administrators.
 //!
-//! Invariant: no secret is included. A key that holds one must end with `token`, `secret` or `password`.
+//! Invariant: no secret is included. A key that holds one must end with `token`, `secret` or
+//! `password`.
 
 use serde_json::Value;
 use wire::monitoring::diagnostics::Setting;

@@ -1,4 +1,4 @@
-//! Lists all keys, and rejects any other.
+//! Lists all configuration keys, and rejects unknown ones.
 
 use anyhow::bail;
 

@@ -15,6 +15,9 @@ const ENVIRONMENT_PREFIX: &str = "FERROZONE_";
 
 impl Config {
     /// Reads the file, if any, and applies the environment on top of it.
+    ///
+    /// # Errors
+    /// If the file is unreadable or malformed, a key is unknown, or a value is invalid.
     pub fn load(
         file: Option<&Path>,
         environment: impl Iterator<Item = (String, String)>,
@@ -91,7 +94,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Returns what names this node on a command line, for messages that give the next command.
+    /// Returns the command-line arguments that identify this node, for use in suggested commands.
     pub fn arguments(&self) -> String {
         if self.given_arguments.is_empty() {
             return self.all_disks().map(|dir| quoted(dir)).collect::<Vec<_>>().join(" ");
@@ -104,14 +107,15 @@ impl Config {
         format!("ferrozone recover {}", self.arguments())
     }
 
-    /// Returns the arguments with which `ferrozone admin` finds the server through one of its disks.
+    /// Returns the arguments with which `ferrozone admin` finds the server through one of its
+    /// disks.
     pub(crate) fn admin_arguments(&self, disk: &Path) -> String {
         let file = self.given_arguments.iter().filter(|it| it.starts_with("--config "));
         Vec::from_iter(file.cloned().chain([format!("--data-dir {}", quoted(disk))])).join(" ")
     }
 
-    /// Resolves relative paths against the file's directory. The default data directory stays where
-    /// the program runs.
+    /// Resolves relative paths against the file's directory. The default data directory stays
+    /// relative to the working directory.
     fn resolve_paths(&mut self, dir: &Path, data_dir_is_given: bool) {
         if data_dir_is_given {
             self.data_dir = dir.join(&self.data_dir);
@@ -144,7 +148,7 @@ impl Config {
     }
 }
 
-/// Returns `path` as one word of a shell.
+/// Quotes `path` for a shell, if necessary.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     if text.chars().all(|letter| letter.is_alphanumeric() || "/._-+:@,".contains(letter)) {
@@ -153,7 +157,8 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Returns the directory that the XDG Base Directory Specification gives this program for its state.
+/// Returns the directory that the XDG Base Directory Specification gives this program for its
+/// state.
 fn state_dir(environment: &[(String, String)]) -> Option<PathBuf> {
     let path = |variable: &str| {
         let (_, value) = environment.iter().find(|(name, _)| name == variable)?;
@@ -200,8 +205,8 @@ fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     let section = table.entry(section).or_insert_with(|| toml::Value::Table(toml::Table::new()));
     let section = section.as_table_mut().context("is not a section")?;
 
-    // A number, boolean or list reads as TOML. Anything else is text, and so is a number if the key
-    // takes only text.
+    // Parse numbers, booleans and lists as TOML. Anything else is a string, and so is a number if
+    // the key accepts only strings.
     let parsed = toml::from_str::<toml::Table>(&format!("value = {value}")).ok();
     let parsed = parsed.and_then(|mut table| table.remove("value"));
     let text = toml::Value::String(value.to_owned());

@@ -1,12 +1,13 @@
-//! The drop-in mode for MinIO (`node.compat = "minio"`): its variables as keys of ours, its
-//! defaults, and its directories that stand for buckets.
+//! The MinIO drop-in mode (`node.compat = "minio"`): maps MinIO's environment variables to
+//! configuration keys, applies MinIO's defaults, and creates buckets for existing directories.
 //!
 //! Invariants:
-//! * A key of ours that is set takes precedence over a variable of MinIO.
-//! * Every variable `MINIO_*` is either used or named in `Config::ignored_variables`, also
-//!   outside this mode.
+//! * An explicitly set key takes precedence over a MinIO variable.
+//! * Every `MINIO_*` variable is either used or listed in `Config::ignored_variables`, even outside
+//!   this mode.
 //!
-//! Not here: MinIO's flags, which `ferrozone server` turns into variables; `mc admin` (gateway).
+//! Not here: MinIO's flags, which `ferrozone server` converts to variables; `mc admin` (the
+//! gateway).
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -60,9 +61,9 @@ impl Variables {
         Self { unused, home }
     }
 
-    /// Sets the keys that `table` lacks, by the variables and then by MinIO's defaults.
+    /// Fills in the unset keys of `table`, first from the variables and then from MinIO's defaults.
     pub(super) fn apply(&mut self, table: &mut Table) -> anyhow::Result<()> {
-        // The console cannot be switched off, but it can be kept from the network.
+        // The console cannot be disabled, but it can be restricted to loopback.
         if self.unused.get("MINIO_BROWSER").is_some_and(|value| value == "off")
             && set_default(table, "console.address", "127.0.0.1:0".into())
         {
@@ -76,7 +77,7 @@ impl Variables {
         }
         self.apply_certificates(table)?;
 
-        // MinIO listens on all interfaces. It has no admin port, so ours is not opened unasked.
+        // MinIO listens on all interfaces. It has no admin port, so ours defaults to loopback.
         let listen = get(table, "node.listen").and_then(Value::as_str).map(str::parse);
         let listen = listen.transpose().context("node.listen")?;
         let s3 = SocketAddr::new(listen.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), 9000);
@@ -87,7 +88,7 @@ impl Variables {
         Ok(())
     }
 
-    /// Returns the targets for events. `table` must have got the other variables.
+    /// Returns the event targets. Call `apply` on `table` first.
     pub(super) fn events(&mut self, table: &Table) -> MinioEvents {
         MinioEvents::take(&mut self.unused, get(table, "s3.region").is_some())
     }
@@ -191,13 +192,13 @@ fn address(value: &str) -> anyhow::Result<Value> {
 }
 
 impl Config {
-    /// Returns whether the server stands in for MinIO.
+    /// Returns whether the MinIO drop-in mode is on (`node.compat = "minio"`).
     pub fn is_minio(&self) -> bool {
         self.node.compat == Compat::Minio
     }
 
-    /// Reads a variable of the root credentials. In this mode their older names count too, and a
-    /// file may be a secret of Docker.
+    /// Reads a root credential variable. In the drop-in mode, MinIO's older names are accepted too,
+    /// and a `_FILE` variable may name a Docker secret.
     pub(crate) fn credential_variable(&self, name: &str) -> Option<String> {
         let read = |name: &str| std::env::var(name).ok();
         let older = CREDENTIALS
@@ -211,7 +212,8 @@ impl Config {
         Some(if is_secret { secret.to_string_lossy().into_owned() } else { value })
     }
 
-    /// Returns the buckets that directories stand for, as after `mkdir -p /data/bucket`.
+    /// In the drop-in mode, returns the buckets implied by directories, as after
+    /// `mkdir -p /data/bucket`.
     pub(crate) fn directory_buckets(&self) -> Vec<String> {
         if !self.is_minio() || !self.has_one_directory() {
             return Vec::new();

@@ -1,6 +1,6 @@
-//! MinIO's variables `MINIO_NOTIFY_KIND_SETTING_ID` as targets for events.
+//! Converts MinIO's `MINIO_NOTIFY_KIND_SETTING_ID` variables to event notification targets.
 //!
-//! A target that cannot work does not stop the start, as in MinIO. The log says why it is missing.
+//! As in MinIO, an invalid target does not prevent startup. The reason is logged.
 //!
 //! Not here: MinIO's other variables (`minio`), storing the targets (`ports::minio_targets`).
 
@@ -21,7 +21,7 @@ const KINDS: [(&str, TargetKind); 4] = [
 /// The id of the target whose variables end without one.
 const DEFAULT_ID: &str = "_";
 
-/// What the drop-in mode has found out about events.
+/// The event notification settings read from MinIO's variables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MinioEvents {
     /// The ARN of each enabled target, and the target without its accounts or why it cannot work.
@@ -65,7 +65,8 @@ impl TargetVariables<'_> {
         format!("{}{setting}{}", self.start, self.end)
     }
 
-    /// Lists in compose files leave the quotes around a value.
+    /// Removes and returns a setting. Strips the quotes that list syntax in compose files leaves in
+    /// place.
     fn take(&mut self, setting: &str) -> Option<String> {
         let value = self.unused.remove(&self.name(setting))?;
         let unquoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
@@ -117,14 +118,14 @@ impl TargetVariables<'_> {
                     }
                     (user, secret) = (self.take("SASL_USERNAME"), self.take("SASL_PASSWORD"));
                 }
-                // The first broker names the others.
+                // The client discovers the other brokers from the first one.
                 let (brokers, topic) = (self.required("BROKERS")?, self.required("TOPIC")?);
                 let first = brokers.split(',').next().unwrap_or_default().trim();
                 format!("{}://{first}/{topic}", self.scheme(kind))
             }
             TargetKind::Webhook | TargetKind::S3 => {
                 let (url, basic) = split_credentials(&self.required("ENDPOINT")?);
-                // A token of two words names its scheme itself.
+                // A token with a space already includes its authentication scheme.
                 let token = self.take("AUTH_TOKEN").map(|token| match token.trim() {
                     token if token.contains(' ') => token.to_owned(),
                     token => format!("Bearer {token}"),

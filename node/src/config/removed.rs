@@ -1,4 +1,4 @@
-//! Rejects the settings that no longer exist, and says what to do.
+//! Rejects removed settings, with migration advice.
 
 use anyhow::bail;
 

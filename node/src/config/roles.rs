@@ -14,9 +14,9 @@ use crate::files::{check_private, is_in_read_only_directory};
 /// A Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
-    /// One of the Ozone Manager's.
+    /// A group of the Ozone Manager.
     Om(OmGroupId),
-    /// The Storage Container Manager's.
+    /// The group of the Storage Container Manager.
     Scm,
 }
 
@@ -45,7 +45,8 @@ impl Group {
         }
     }
 
-    /// Returns the groups that share its eras, OM first. They are stamped and recovered together.
+    /// Returns the groups that are checked for rollback and recovered together with this one, OM
+    /// first: group 0 and SCM, or an added group alone.
     pub fn of_same_era(self) -> Vec<Self> {
         self.added().map_or(Self::ALL.to_vec(), |_| vec![self])
     }
@@ -60,8 +61,8 @@ impl Group {
 }
 
 impl Config {
-    /// Returns the URL by which other machines reach the port that listens at the URL `local`.
-    /// Only a node of a cluster knows it. A single server gets `local` back.
+    /// Converts the local URL of a port to the URL that other machines use. A single server has no
+    /// advertised address, and returns `local` unchanged.
     pub fn public_url(&self, local: &str, has_tls: bool) -> String {
         let Some((host, _)) = self.advertise.as_ref().and_then(|it| it.as_str().rsplit_once(':'))
         else {
@@ -79,7 +80,7 @@ impl Config {
         host.filter(|_| !is_named).unwrap_or_else(|| self.node.name.clone())
     }
 
-    /// Returns the groups that the roles of this process name. Added OM groups need no role.
+    /// Returns the groups that this node's roles include, SCM first. Added OM groups need no role.
     pub fn groups(&self) -> impl Iterator<Item = Group> {
         let all = [(Group::Scm, Role::Scm), (Group::OM, Role::Om)];
         all.into_iter().filter(|(_, role)| self.has_role(*role)).map(|(group, _)| group)
@@ -90,7 +91,7 @@ impl Config {
         self.groups().chain(Group::possible().filter(|it| it.added().is_some()))
     }
 
-    /// Returns whether this process has the role.
+    /// Returns whether `node.roles` includes the role.
     pub fn has_role(&self, role: Role) -> bool {
         self.node.roles.contains(&role)
     }
@@ -124,7 +125,11 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses missing files, and secrets that others can read. It runs before the server starts.
+    /// Checks the configured certificate and key files before startup.
+    ///
+    /// # Errors
+    /// If a file is missing or a secret is accessible to all users. A cluster node creates its key
+    /// and credentials files, so those may be missing, but their directories must be writable.
     pub fn check_files(&self) -> anyhow::Result<()> {
         let public = [
             ("s3.certificate", &self.s3.certificate),

@@ -1,6 +1,6 @@
-//! The sections of the configuration with their defaults, and the values derived from them.
+//! The configuration sections with their defaults, and the values derived from them.
 //!
-//! A default that a role needs stands in the settings of that role, and is taken from there.
+//! A default that belongs to a role is defined in that role's settings, and copied from there.
 
 #![expect(missing_docs, reason = "each field is a key, which the manual explains")]
 

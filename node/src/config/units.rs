@@ -1,4 +1,4 @@
-//! Sizes and spans of time, as people write them.
+//! Parses human-readable sizes, durations and snapshot schedules.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl From<Span> for String {
 }
 
 impl Span {
-    /// Whole milliseconds.
+    /// Returns the duration in milliseconds, rounded down.
     pub fn as_ms(self) -> u64 {
         self.0.as_millis() as u64
     }

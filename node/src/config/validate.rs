@@ -1,4 +1,4 @@
-//! Refuses values that would not work.
+//! Validates configuration values and their combinations.
 
 use anyhow::{Context, bail};
 use wire::limits::{BLOCK_BYTES_DEFAULT, BLOCK_BYTES_MAX};
@@ -18,7 +18,7 @@ impl Config {
         self.s3.body_memory.map_or(default, |size| size.0)
     }
 
-    /// Refuses settings that would not work, and says why.
+    /// Fails with an explanation if a setting is invalid.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         self.check_node()?;
 
@@ -94,7 +94,7 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a domain of the S3 API that belongs to websites.
+    /// Rejects an S3 API domain that equals or is under a website domain.
     fn check_domains(&self) -> anyhow::Result<()> {
         for domain in &self.s3.domains {
             let lower = format!(".{}", domain.to_ascii_lowercase());
@@ -110,7 +110,7 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a schedule that would make or keep no backups.
+    /// Rejects a schedule that would take or keep no backups.
     fn check_backup(&self) -> anyhow::Result<()> {
         if self.backup.keep == 0 {
             bail!("backup.keep must be at least 1");
@@ -121,7 +121,7 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a sign-in through OpenID Connect that could not succeed.
+    /// Rejects incomplete or inconsistent OpenID Connect settings for the console.
     fn check_single_sign_on(&self) -> anyhow::Result<()> {
         let console = &self.console;
         if !(15 * 60..=12 * 3600).contains(&console.oidc_session_duration.0.as_secs()) {
@@ -157,7 +157,7 @@ impl Config {
         Ok(())
     }
 
-    /// Refuses a URL that a browser cannot open, or to which no path can be added.
+    /// Rejects a URL that a browser cannot open, or to which no path can be appended.
     fn check_console(&self) -> anyhow::Result<()> {
         let is_absolute = |url: &str| {
             let parsed = url.parse::<axum::http::Uri>();

@@ -1,14 +1,16 @@
-//! Moves a disk to another node of the same cluster, with its objects.
+//! Moves a disk, with its objects, to another node of the same cluster.
 //!
-//! A node rejects another node's disk, because the disk also holds that node's identity and perhaps its
-//! votes. `ferrozone disk adopt` quarantines both, and leaves a marker with the cluster's id. The
-//! next node that starts with the disk gives it a new list and removes the marker. The datanode
-//! keeps its id, so SCM only changes its owner and no data is copied.
+//! A node normally rejects another node's disk, because the disk also holds that node's identity
+//! and possibly its Raft votes. `ferrozone disk adopt` quarantines both by moving them to
+//! `replaced-*`, and leaves a marker with the cluster's id. The next node that starts with the disk
+//! writes its own disk list to it and removes the marker. The datanode keeps its id, so SCM only
+//! reassigns it to the new node, and no data is copied.
 //!
-//! Invariant: nothing is deleted. The marker is written first and the list is moved last, so after a
-//! crash the disk either still belongs to its node, or is rejected until the command is repeated.
+//! Invariant: nothing is deleted. The marker is written first and the disk list is moved last, so
+//! after a crash the disk either still belongs to its node, or is rejected until the command is
+//! repeated.
 //!
-//! Everything here blocks.
+//! All functions in this module block.
 
 use std::path::Path;
 
@@ -35,11 +37,11 @@ pub(super) fn complete(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Detaches a disk from its node, so that another node of the same cluster can start with it. Returns
-/// the name of the node that it belonged to, or `None` if it was detached already.
+/// Detaches a disk from its node, so that another node of the same cluster can start with it.
+/// Returns the name of its former node, or `None` if it was already detached.
 ///
 /// # Errors
-/// If the disk is in use, has no objects, or does not belong to a node of a cluster.
+/// If the disk is in use, is not a data disk, or does not belong to a node of a cluster.
 pub fn allow_adoption(dir: &Path) -> anyhow::Result<Option<String>> {
     let (found, path) = (DirectoryInfo::of(dir)?, dir.display());
     ensure!(

@@ -1,4 +1,4 @@
-//! Runs blocking work on disks that may hang.
+//! Runs blocking disk I/O with a timeout, so that a hanging disk does not block the caller.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use platform::bulkhead::run_detached;
 
-/// How long a disk may take for one step. A hard disk that was asleep needs up to ten seconds.
+/// The timeout for one step on a disk. A hard disk needs up to ten seconds to spin up.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs blocking work on a disk that may hang.
@@ -17,7 +17,8 @@ pub(crate) async fn on_disk<T: Send + 'static>(
     run_detached(DISK_TIMEOUT, work).await?
 }
 
-/// Runs work on all disks at once. Returns the outcomes, and leaves out the disks where it fails.
+/// Runs work on all disks concurrently, and returns the successful results. Each disk that fails or
+/// times out is added to `excluded` with the reason.
 pub(crate) async fn on_each<T: Send + 'static>(
     works: impl Iterator<Item = (PathBuf, impl FnOnce() -> anyhow::Result<T> + Send + 'static)>,
     excluded: &mut BTreeMap<PathBuf, String>,

@@ -1,4 +1,4 @@
-//! Creates the data directory.
+//! Creates the data directory and restricts its permissions.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use platform::fs;
 use super::foreign_data;
 use crate::config::Config;
 
-/// Creates the data directory and closes it to other users, unless it belongs to another store.
+/// Creates the data directory and denies other users access. Fails if it holds data of another
+/// object store, such as MinIO.
 pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
     foreign_data::check(config)?;
 
@@ -25,9 +26,9 @@ pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
     })
 }
 
-/// Returns whether a server creates an entry of this name in its data directory. A directory that
-/// holds anything else, such as a home directory, is not closed to other users; only what the
-/// server creates in it is.
+/// Returns whether the server creates an entry with this name in its data directory. A directory
+/// with any other entry, such as a home directory, keeps its permissions, and only the server's own
+/// entries are restricted.
 fn is_ours(name: &str) -> bool {
     const DIRECTORIES: &[&str] =
         &["om", "scm", "disk1", "backup-om", "backup-scm", "before-upgrade", LOST_AND_FOUND];

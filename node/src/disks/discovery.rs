@@ -1,19 +1,48 @@
-//! Looks at the directories of a node before a start, and decides which of them are used.
+//! Examines a node's directories at startup, and decides which of them to use.
 //!
-//! A disk is known by the id in its list, not by its path, so the order and the mount points may
-//! change. A directory that cannot be used is excluded, and the server starts without it. A
-//! mistake of the operator ends the start instead, before anything is written.
+//! A path says little about the disk behind it. Mount points can be swapped, a disk can come from
+//! another node, and an unmounted disk looks exactly like a new, empty one. Formatting such a mount
+//! point would put objects on the root file system. If all disks are unmounted, the node would even
+//! create a second, empty store.
+//!
+//! Each disk therefore has an id, which it stores in `disks.json` together with a list of all the
+//! node's disks (`list`). Disks are recognized by id, so their order and mount points may change.
+//! Discovery has these steps:
+//!
+//! 1. Read all directories concurrently.
+//! 2. Abort on operator errors, before the store is modified: a disk that is specified twice, or
+//!    disks of different stores or nodes.
+//! 3. *Exclude* the directories that are unreadable, cannot be locked, or are outdated (they
+//!    predate a restore, or the node's first disk list). The node starts without them.
+//! 4. Compare the newest list with the disks found. If a disk is missing or excluded, also exclude
+//!    the empty directories, except those marked by `ferrozone disk replace`.
+//! 5. If the node has no peers, check that the remaining disks include the metadata and a data
+//!    disk.
+//! 6. Choose the copy of the cluster key on which most disks agree.
+//! 7. Format the remaining empty directories, and write the updated list to every disk.
+//!
+//! For example, a node has the disks A, B and C, and is restarted with a fourth directory:
+//!
+//! ```text
+//! /d1   disk B, list {A, B, C}   used; the list records its new path
+//! /d2   disk A, list {A, B, C}   used; the list records its new path
+//! /d3   empty                    excluded: it may be the mount point of C
+//! /d4   empty                    excluded for the same reason
+//! ```
+//!
+//! Had C been mounted at /d3, no disk would be missing, and /d4 would be formatted as a new disk.
+//!
+//! A node with a single directory has no list and nothing to exclude. Any error aborts its startup.
 //!
 //! Invariants:
-//! * A new store is founded only if every directory could be read, none has data, and nothing
-//!   suggests that they are not mounted (`mount_record`).
-//! * An empty directory may be a disk that is not mounted. So while a known disk is missing, one is
-//!   formatted only on the operator's command.
-//! * All disks belong to one node. Otherwise the node could adopt the identity in another node's
-//!   record, or end up with two voters of one group.
-//! * No disk that hangs is waited for longer than `DISK_TIMEOUT` in one step.
+//! * A new store is created only if every directory is readable, none has data, and nothing
+//!   suggests that they are unmounted (`mount_record`).
+//! * While a known disk is missing, an empty directory is formatted only on the operator's command.
+//! * All disks belong to one node. Otherwise the node could assume another node's identity, or end
+//!   up with two voters of one group.
+//! * With several directories, a hanging disk delays each step by at most `DISK_TIMEOUT`.
 //!
-//! Not here: the files (`list`), what runs on the disks (`disk`, `replicas`).
+//! Not here: what runs on the disks (`disk`, `replicas`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -44,11 +73,11 @@ use crate::identity::{ClusterIdentity, Credentials, NodeIdentity};
 const FOREIGN_DISK_ADVICE: &str = "Return each disk to its node. To move a disk on purpose, run \
                                    `ferrozone disk adopt DIR`";
 
-/// What a directory holds.
+/// The result of examining one directory.
 #[derive(Clone, Default)]
 pub(crate) struct DirectoryInfo {
     pub(crate) path: PathBuf,
-    /// The path without links.
+    /// The path with symbolic links resolved.
     real_path: PathBuf,
     /// The device of its file system, if it exists.
     device: Option<u64>,
@@ -63,21 +92,21 @@ pub(crate) struct DirectoryInfo {
     pub(crate) has_key_file: bool,
     has_credentials: bool,
     pub(super) has_datanode: bool,
-    /// The directories of replicas, also incomplete ones.
+    /// The group and raft id of each replica directory, including incomplete ones.
     replicas: Vec<(Group, u64)>,
     /// The complete ones among them.
     complete: Vec<(Group, u64)>,
     /// Whether the operator has allowed it to be formatted.
     pub(crate) is_replacement: bool,
-    /// Whether the operator has allowed any node of its cluster to take it.
+    /// Whether `ferrozone disk adopt` has released it to any node of its cluster.
     pub(super) is_released: bool,
-    /// Why this program cannot use it.
+    /// Why it cannot be used, for example because it holds another object store's data.
     foreign: Option<String>,
-    /// Why one of its replicas needs an older or a newer program.
+    /// Set if one of its replicas needs an older or a newer version, with the error message.
     wrong_level: Option<String>,
 }
 
-/// A disk that takes part.
+/// A locked disk that the node will use.
 pub(crate) struct AdoptedDisk {
     pub(crate) id: Uuid,
     pub(crate) dir_info: DirectoryInfo,
@@ -87,22 +116,21 @@ pub(crate) struct AdoptedDisk {
     pub(crate) drive: Drive,
 }
 
-/// The outcome of disk discovery.
 #[derive(Default)]
 pub(crate) struct DiscoveredDisks {
     pub(crate) list: DiskList,
     pub(crate) disks: Vec<AdoptedDisk>,
     /// The directories that are not used, each with the reason.
     pub(crate) excluded: BTreeMap<PathBuf, String>,
-    /// The groups whose first replica is opened in the data directory, and founded if it is absent.
+    /// The groups whose first replica is opened in the data directory, and created if it is absent.
     pub(crate) to_found: Vec<Group>,
-    /// What each directory in use holds of the metadata.
+    /// The metadata found in each directory that is in use.
     pub(crate) inventory: BTreeMap<PathBuf, MetadataInventory>,
     pub(crate) mount_record: Option<FoundMountRecord>,
 }
 
 impl DirectoryInfo {
-    /// Looks at a directory without changing it. Blocking.
+    /// Examines a directory without modifying it. Blocking.
     pub(crate) fn of(path: &Path) -> anyhow::Result<Self> {
         let config = Config { data_dir: path.to_owned(), ..Config::default() };
         let replicas = list::replicas_in(path)?;
@@ -148,7 +176,7 @@ impl DirectoryInfo {
         })
     }
 
-    /// Whether nothing of a store is there.
+    /// Whether it contains no part of a store.
     pub(crate) fn is_empty(&self) -> bool {
         self.cluster.is_none() && !self.has_datanode && self.replicas.is_empty()
     }
@@ -162,7 +190,7 @@ impl DirectoryInfo {
         self.list.as_ref().map(|file| file.disk)
     }
 
-    /// Fails unless a start would take this disk into service as it is, beside disks with this list.
+    /// Fails unless startup would accept this disk unchanged, together with the disks in `list`.
     pub(crate) fn check_fits(&self, list: &DiskList, is_for_metadata: bool) -> anyhow::Result<()> {
         if let Some(why) = self.foreign.as_ref().or(self.wrong_level.as_ref()) {
             bail!("{why}");
@@ -178,7 +206,7 @@ impl DirectoryInfo {
         let ((id, name), (other_id, other_name)) = self.node.as_ref().zip(other.node.as_ref())?;
         // A new node may have a dead one's name. A legacy record has only a name.
         let is_same_id = id == other_id || id.0.is_nil() || other_id.0.is_nil();
-        // A server that was interrupted while it founded a cluster has drawn a second id.
+        // If founding a cluster was interrupted, the disks of one node can have two node ids.
         let lists = |a: &Self, b: &Self| Some(a.list.as_ref()?.list.paths.contains_key(&b.id()?));
         let is_listed = [lists(self, other), lists(other, self)].contains(&Some(true));
         (!(is_listed || is_same_id && name == other_name)).then_some([name, other_name])
@@ -188,13 +216,13 @@ impl DirectoryInfo {
         self.list.as_ref().map(|file| file.list.generation)
     }
 
-    /// Returns a key by which the newest list is the greatest.
+    /// Returns the epoch of its disk list. A higher value is newer.
     fn age(&self) -> Option<u64> {
         self.list.as_ref().map(|file| file.list.epoch)
     }
 }
 
-/// Opens the directories of those of these replicas that are complete. Blocking.
+/// Opens the directories of the given replicas, skipping incomplete ones. Blocking.
 fn open_replicas(path: &Path, replicas: &[(Group, u64)]) -> Vec<Arc<dyn DiskIo>> {
     let dirs = replicas.iter().map(|(group, raft_id)| list::replica_dir(path, *group, *raft_id));
     let complete = dirs.filter(|dir| fs::is_file(&dir.join(consensus::IDENTITY)));
@@ -206,14 +234,14 @@ fn check_levels(path: &Path, replicas: &[(Group, u64)]) -> anyhow::Result<()> {
     open_replicas(path, replicas).iter().try_for_each(|dir| Ok(consensus::check_level(&**dir)?))
 }
 
-/// Fails if a disk is of a cluster whose members were listed in configuration files. Blocking.
+/// Fails if a disk belongs to a legacy cluster that was defined by configuration files. Blocking.
 fn reject_cluster_from_files(path: &Path) -> anyhow::Result<()> {
-    // Only such a file gave an incarnation to the replica that founded a group.
+    // Only in such a cluster did the founding replica of a group have an incarnation.
     let first = open_replicas(path, &[(Group::OM, 1), (Group::Scm, 1)]);
     let mut incarnations = first.iter().filter_map(|dir| store::summary_of(&**dir)?.incarnation);
 
-    // Its nodes had `node.key` beside their credentials. They kept `contacts.json` there too, or with
-    // their data if that directory was read-only.
+    // Its nodes had `node.key` beside their credentials. They kept `contacts.json` there too, or
+    // with their data if that directory was read-only.
     let endpoints: Option<Endpoints> = read_json(&Endpoints::file(path)).unwrap_or_default();
     let has_files = endpoints.and_then(|it| it.credentials_file).is_some_and(|file| {
         let contacts = [file.with_file_name("contacts.json"), path.join("contacts.json")];
@@ -227,8 +255,8 @@ fn reject_cluster_from_files(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Examines and locks the disks of `config`, formats the new ones, and reads what they hold. Points
-/// `config.data_dir` to a disk with the cluster's keys, and returns these too.
+/// Examines and locks the disks of `config`, formats new ones, and reads their metadata inventory.
+/// Sets `config.data_dir` to a disk with the cluster's keys, and also returns those keys.
 ///
 /// `continue_alone` is called if one of the store's only two disks was replaced.
 pub(crate) async fn discover(
@@ -237,7 +265,7 @@ pub(crate) async fn discover(
     continue_alone: impl AsyncFnOnce(&Config) -> anyhow::Result<()>,
 ) -> anyhow::Result<(DiscoveredDisks, ClusterIdentity)> {
     let is_alone = node.is_alone() || (node.is_founder() && wire::planted::wiped_voter_returns());
-    // A node of a cluster may have given its other disks away.
+    // A cluster node may be down to one disk because other nodes have adopted the rest.
     if !is_alone && config.has_one_directory() && fs::exists(&config.data_dir.join(LIST_NAME)) {
         config.disks = vec![std::path::absolute(&config.data_dir)?.components().collect()];
     }
@@ -252,13 +280,13 @@ pub(crate) async fn discover(
         let dir = path.clone();
         (path.clone(), move || adoption::complete(&dir))
     };
-    // A marker beside a list or the node's keys has no effect, so a failure does no harm.
+    // A failure is harmless: the marker is ignored once the disk has a list or the node's keys.
     on_each(discovered.inventory.keys().map(complete), &mut BTreeMap::new()).await;
     discovered.warn_of_secrets(config).await;
     Ok((discovered, cluster))
 }
 
-/// Examines a node's only directory. It has no list, and any error ends the start.
+/// Examines a node's only directory. It has no disk list, and any error aborts startup.
 async fn discover_directory(
     config: &Config,
     node: &NodeIdentity,
@@ -291,7 +319,7 @@ async fn discover_directory(
     Ok(discovered)
 }
 
-/// Chooses among several disks, and leaves out those that cannot be used.
+/// Runs discovery for a node with several directories. See the module comment for the steps.
 async fn discover_disks(
     config: &mut Config,
     node: &NodeIdentity,
@@ -305,7 +333,7 @@ async fn discover_disks(
     refuse_wrong_roles(config, &found)?;
     refuse_other_identity(node, &found)?;
 
-    // A copy from the time of one disk would elect itself.
+    // An old copy from when the server had one disk holds a sole voter, which would elect itself.
     let has_lists = found.iter().any(|dir_info| dir_info.list.is_some());
     for dir_info in found.extract_if(.., |at| has_lists && at.is_only_directory()) {
         excluded.insert(dir_info.path, "it holds data, but no list of disks".to_owned());
@@ -317,7 +345,7 @@ async fn discover_disks(
     let locks = lock_all(&found, &mut excluded).await?;
     found.retain(|dir_info| !excluded.contains_key(&dir_info.path));
 
-    // Leave out the empty directories that may be disks which are not mounted.
+    // Exclude empty directories that may be the mount points of missing disks.
     let newest = found.iter().max_by_key(|dir_info| dir_info.age()).and_then(|at| at.list.clone());
     let is_found = |id: &Uuid| found.iter().any(|dir_info| dir_info.id() == Some(*id));
     let known = newest.iter().flat_map(|newest| &newest.list.paths);
@@ -346,7 +374,8 @@ async fn discover_disks(
         bail!("{why}");
     }
 
-    // Only a store that has never had a datanode may lack a group. In a cluster, other nodes have it.
+    // A group may be created only in a new store, which has never had a datanode. In a cluster,
+    // other nodes have the missing group.
     let groups: Vec<Group> =
         found.iter().flat_map(|at| &at.complete).map(|(group, _)| *group).collect();
     let to_found: Vec<Group> =
@@ -409,8 +438,8 @@ async fn discover_disks(
     Ok(discovered)
 }
 
-/// Refuses to start a lone node without any of its data disks, or without a part of its only
-/// one. It would answer as if the objects were lost.
+/// Fails if a node without peers has no usable data disk, or lacks part of its only one. It would
+/// otherwise respond as if the objects were lost.
 async fn refuse_missing_objects(
     config: &Config,
     found: &[DirectoryInfo],
@@ -433,7 +462,7 @@ async fn refuse_missing_objects(
     Ok(())
 }
 
-/// Fails if the node has taken its identity from another node's disk, which has stopped answering since.
+/// Fails if the node took its identity from another node's disk that has since stopped responding.
 fn refuse_other_identity(node: &NodeIdentity, found: &[DirectoryInfo]) -> anyhow::Result<()> {
     let owners =
         Vec::from_iter(found.iter().filter_map(|at| Some((&at.path, &at.node.as_ref()?.1))));
@@ -447,7 +476,7 @@ fn refuse_other_identity(node: &NodeIdentity, found: &[DirectoryInfo]) -> anyhow
     Ok(())
 }
 
-/// Refuses directories that do not fit what the configuration says about them.
+/// Fails if a directory in `metadata_dirs` contains a datanode.
 fn refuse_wrong_roles(config: &Config, found: &[DirectoryInfo]) -> anyhow::Result<()> {
     let is_for_metadata = |at: &&DirectoryInfo| config.metadata_dirs.contains(&at.path);
     if let Some(at) = found.iter().filter(is_for_metadata).find(|at| at.has_datanode) {
@@ -468,8 +497,8 @@ fn replaces_one_of_two(list: &DiskList, found: &[DirectoryInfo]) -> bool {
 }
 
 impl DiscoveredDisks {
-    /// Reads what the disks hold of the metadata, and the mount record. Writes a mount record if
-    /// the store has none.
+    /// Reads each disk's metadata inventory and the mount record. Writes a mount record if the
+    /// store has none.
     async fn read_inventory(&mut self, config: &Config, cluster: ClusterId) -> anyhow::Result<()> {
         let mut ids: BTreeMap<_, _> =
             self.disks.iter().map(|it| (it.dir_info.path.clone(), it.id)).collect();
@@ -495,8 +524,8 @@ impl DiscoveredDisks {
         Ok(())
     }
 
-    /// Warns of copies of the files that the configuration keeps off the disks. They date from before
-    /// that setting. Only the operator knows whether one is a backup.
+    /// Warns about leftover copies of secret files that are now configured to be outside the disks.
+    /// They are not deleted, because only the operator knows whether one serves as a backup.
     async fn warn_of_secrets(&self, config: &Config) {
         let (keys, root) = (&config.cluster.key_file, &config.cluster.credentials_file);
         for (name, file) in [("cluster.json", keys), ("credentials.json", root)] {
@@ -521,13 +550,13 @@ impl DiscoveredDisks {
         self.inventory.values().any(|inventory| !inventory.replicas.is_empty())
     }
 
-    /// Takes in the disks, and gives each the new list.
+    /// Locks the disks, formats the new ones, and writes the updated list to each.
     async fn adopt_all(&mut self, config: &Config, found: Vec<DirectoryInfo>) {
-        // A new disk is named in the others' lists only when it has its own. Otherwise it would look
-        // unmounted after a crash. Disks with data come first for the same reason.
+        // A new disk is added to the other disks' lists only after it has its own, or it would
+        // appear to be unmounted after a crash. Disks with data go first for the same reason.
         let (mut empty, mut first): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|it| it.is_empty() || it.is_released);
-        // So does one disk of a new store, or a crash could leave nothing but empty directories.
+        // In a new store one disk goes first, so that a crash cannot leave only empty directories.
         if first.is_empty() && !empty.is_empty() {
             first.push(empty.remove(0));
         }
@@ -563,7 +592,8 @@ impl DiskList {
         self.drives.insert(disk.dir_info.path.clone(), disk.drive.clone());
     }
 
-    /// Records which disks are in `metadata_dirs`. One that is not named any more keeps its role.
+    /// Records which disks are in `metadata_dirs`. A disk that is no longer configured keeps its
+    /// role.
     pub(crate) fn record_roles(&mut self, config: &Config) {
         let is_for_metadata = |(id, path): &(&Uuid, &PathBuf)| {
             config.metadata_dirs.contains(path)
@@ -601,14 +631,14 @@ impl AdoptedDisk {
     }
 }
 
-/// Returns the number of the device that holds a disk's objects, which may be linked. For a partition
-/// it is its drive's.
+/// Returns the device number of the drive that holds a disk's objects, following symbolic links.
+/// For a partition, this is the number of the entire drive.
 fn drive_of(path: &Path) -> anyhow::Result<u64> {
     let files = fs::current();
     Ok(files.drive(&path.join(DATANODE_NAME)).or_else(|_| files.drive(path))?)
 }
 
-/// Describes the same device. Blocking.
+/// Describes the drive that holds a disk's objects. Blocking.
 fn describe_drive(path: &Path) -> Drive {
     let objects = path.join(DATANODE_NAME);
     platform::drive::describe(if fs::exists(&objects) { &objects } else { path })
@@ -619,7 +649,7 @@ fn reasons(excluded: &BTreeMap<PathBuf, String>) -> String {
     lines.collect::<Vec<_>>().join("; ")
 }
 
-/// Refuses directories that are given twice, or that belong to another store.
+/// Fails if directories overlap, hold the same disk, or belong to different stores or nodes.
 pub(crate) fn refuse_mistakes(found: &[DirectoryInfo]) -> anyhow::Result<()> {
     let has_lists = found.iter().any(|dir_info| dir_info.list.is_some());
     for (at, one) in found.iter().enumerate() {
@@ -649,7 +679,8 @@ pub(crate) fn refuse_mistakes(found: &[DirectoryInfo]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses the disks of a server that runs, and leaves out those that cannot be written or locked.
+/// Locks the datanode directories, and excludes those that cannot be written or locked. Fails if at
+/// least half are locked by another process, which indicates a running server.
 async fn lock_all(
     found: &[DirectoryInfo],
     excluded: &mut BTreeMap<PathBuf, String>,
@@ -669,14 +700,17 @@ async fn lock_all(
         bail!("{} is in use by another server", path.display());
     }
 
-    // A server that has stopped keeps a disk that hangs, until its last call there has ended.
+    // A stopped server keeps the lock of a hanging disk until its last system call there returns.
     excluded.extend(in_use.into_iter().map(|path| (path, "another process uses it".to_owned())));
     Ok(outcomes.into_iter().flatten().collect())
 }
 
-/// Returns the directory whose key and credentials count: of those that have them, the first with
-/// the newest list. Its files are later written to the others, so most disks must agree on the key.
-/// Those that have missed a step of its rotation do not count.
+/// Returns the directory with the authoritative cluster key and credentials.
+///
+/// Its files are later copied to the other disks, so a majority must agree on the key (after a key
+/// rotation, half is enough). Copies that missed a rotation step do not count. Among the disks that
+/// agree, it prefers one with credentials, then one with a metadata replica, then the newest disk
+/// list.
 pub(crate) fn key_directory(
     config: &Config,
     found: &[DirectoryInfo],
@@ -694,7 +728,7 @@ pub(crate) fn key_directory(
         |key: &ClusterIdentity| ClusterIdentity { former_keys: Vec::new(), ..key.clone() };
     let is_agreed = |key: &ClusterIdentity| {
         let count = keys.iter().filter(|other| present(other) == present(key)).count();
-        // Equal halves of a server's disks may each have been rotated. Either key can continue.
+        // Two equal halves of the disks may have been rotated separately. Either key will do.
         let may_tie = key.generation > 0 && count > 0;
         key.ring().is_ok() && (2 * count > keys.len() || (may_tie && 2 * count == keys.len()))
     };
@@ -718,7 +752,7 @@ pub(crate) fn key_directory(
     first.map(|dir_info| dir_info.path.clone()).context("no disk can be used")
 }
 
-/// Returns whether a directory holds only what a replacement may. Blocking.
+/// Returns whether a directory is marked by `ferrozone disk replace` and otherwise empty. Blocking.
 pub(crate) fn is_ready_for_format(path: &Path) -> anyhow::Result<bool> {
     let names = list::names_in(path)?;
     let is_harmless = |name: &String| list::is_harmless(name);

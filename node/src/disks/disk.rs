@@ -1,9 +1,9 @@
-//! One disk of a node while the server runs: its datanode, and whether it still works.
+//! One disk of a running node: its datanode, its threads and its periodic health check.
 //!
-//! Invariant: a disk that is out of service stays so. If it works again, a new [`Disk`] takes its
-//! place (`supervisor::reactivations`).
+//! Invariant: a [`Disk`] that was taken out of service never returns. If the disk works again, a
+//! new value replaces it (`supervisor::reactivation`).
 //!
-//! Not here: the replicas on it (`replicas`), what follows from a failure (`supervisor`).
+//! Not here: the OM and SCM replicas on it (`replicas`), reacting to a failure (`supervisor`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,11 +48,11 @@ use crate::worker_report::WorkerReport;
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for a datanode or a replica.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the start checks whether what it waits for has happened.
+/// The polling interval for conditions that startup waits for.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of threads for the tasks of one datanode. Its long work runs on blocking threads.
 const DATANODE_THREADS: usize = 2;
-/// Maximum size of a list in bytes: a thousand disks.
+/// Maximum size of `disks.json` in bytes, enough for a thousand disks.
 const LIST_BYTES_MAX: usize = 1 << 18;
 
 /// The automatic backup of one group on one disk.
@@ -61,7 +61,7 @@ pub(crate) struct DiskBackup {
     pub(crate) dir: PathBuf,
     pub(crate) io: Arc<dyn DiskIo>,
     pub(crate) follower: tokio::sync::Mutex<BackupFollower>,
-    /// Its state, and its end with the time of that.
+    /// Its status, and the position and time of its last entry.
     pub(crate) status: Mutex<(BackupStatus, Option<(Position, UnixMs)>)>,
     /// See [`BackupFollower::step`]. `None` until its group has accepted the node's stamps.
     pub(crate) room_bytes: Mutex<Option<(u64, u64)>>,
@@ -70,7 +70,6 @@ pub(crate) struct DiskBackup {
     pub(crate) wakeup: Notify,
 }
 
-/// A backup with its worker.
 pub(crate) type RunningBackup = (Arc<DiskBackup>, AbortOnDropHandle<()>);
 
 /// A disk that was taken into service.
@@ -86,19 +85,20 @@ pub(crate) struct Disk {
     pub(crate) workers: Arc<Workers>,
     /// Its stamp. Locked while a new one is written.
     pub(crate) stamp: Arc<tokio::sync::Mutex<Option<Stamp>>>,
-    /// Whether it was not shut down in order, or is older than another disk of the node.
+    /// Whether it may be a snapshot: it was not shut down cleanly, or its stamp is behind another
+    /// one.
     pub(crate) may_be_old: bool,
-    /// Its automatic backups, by group.
     pub(crate) backups: Mutex<BTreeMap<Group, RunningBackup>>,
-    /// Whether the last attempt to begin a backup on it has failed.
+    /// Whether the last attempt to create an automatic backup on it failed.
     pub(crate) has_refused_backup: AtomicBool,
     /// Whether it keeps a copy of the node's shared files, such as the keys.
     pub(crate) keeps_shared_files: AtomicBool,
-    /// How often it has returned into service since the start.
+    /// How often it has returned to service since startup.
     pub(crate) reactivations: u32,
     /// When it was last taken into service.
     pub(crate) since: Instant,
-    /// All its open files are behind this, unless it is the node's only directory.
+    /// Closing it revokes access to the disk's open files. The datanode and replicas in a node's
+    /// only directory bypass it.
     pub(crate) fence: Arc<Fence>,
     /// Its free space in bytes at the last probe. The maximum until that is known.
     pub(crate) available_bytes: AtomicU64,
@@ -176,8 +176,8 @@ impl Disk {
         self.io.is_none()
     }
 
-    /// Fails if its directory no longer holds this disk. An empty mount point must stay empty.
-    /// Blocking.
+    /// Fails if its directory no longer holds this disk, so that nothing is written to an empty
+    /// mount point. Blocking.
     pub(crate) fn check_mounted(&self) -> anyhow::Result<()> {
         let is_there = match self.is_only() {
             true => !is_empty(&self.path),
@@ -196,7 +196,7 @@ impl Disk {
             .context("start threads")
     }
 
-    /// Returns the name of its datanode and of its replicas' node.
+    /// Returns the node name that its datanode and its replicas use.
     pub(crate) fn name(&self) -> String {
         self.name.clone()
     }
@@ -211,12 +211,10 @@ impl Disk {
         self.datanode.get()
     }
 
-    /// Returns its automatic backup of a group, if it keeps one.
     pub(crate) fn backup(&self, group: Group) -> Option<Arc<DiskBackup>> {
         self.backups.lock().get(&group).map(|(backup, _)| backup.clone())
     }
 
-    /// Returns whether its datanode has registered with SCM.
     pub(crate) fn is_registered(&self) -> bool {
         self.datanode().is_some_and(Datanode::is_registered)
     }
@@ -258,7 +256,7 @@ impl Disk {
         self.bulkhead.run(start).await.context("it stopped")?.context("start the datanode")
     }
 
-    /// Checks that the disk answers within `limit`, and that it is still the same and works.
+    /// Checks that the disk responds within `limit`, is writable, and still has the same id.
     pub(crate) async fn probe(&self, limit: Duration) -> anyhow::Result<()> {
         if let Some(why) = self.bulkhead.stop_reason() {
             bail!(why);
@@ -298,13 +296,14 @@ impl Disk {
         if let Some(datanode) = self.datanode() {
             datanode.fail_disk(why);
         }
-        // This answers the callers that wait for the disk.
+        // This fails the calls that are waiting for the disk.
         self.bulkhead.stop(why);
         *self.report.lock() = None;
         self.release();
     }
 
-    /// Begins to close its files and to give up its locks. That takes as long as the disk hangs.
+    /// Closes its files and releases its locks in the background. This cannot finish while the disk
+    /// hangs.
     pub(crate) fn release(&self) {
         if self.fence.close() {
             let fence = self.fence.clone();
@@ -312,7 +311,7 @@ impl Disk {
         }
     }
 
-    /// Waits a moment until its files are closed, and returns whether they are.
+    /// Waits up to `PROBE_INTERVAL` for its files to be closed, and returns whether they are.
     pub(crate) async fn wait_for_release(&self) -> bool {
         let deadline = Instant::now() + PROBE_INTERVAL;
         while !self.fence.is_released() && Instant::now() < deadline {
@@ -321,7 +320,7 @@ impl Disk {
         self.fence.is_released()
     }
 
-    /// Returns whether it is taken back without a restart if it works again.
+    /// Returns whether it may return to service without a restart. A failed sync rules that out.
     pub(crate) fn may_return(&self) -> bool {
         !self.fence.has_failed_sync()
     }
@@ -335,7 +334,7 @@ impl Disk {
         }
     }
 
-    /// Shuts the datanode down in order, if the disk allows that.
+    /// Shuts the datanode down cleanly, or times out if the disk hangs.
     pub(crate) async fn close(&self) {
         let datanode = self.datanode().cloned();
         let shutdown = async move {

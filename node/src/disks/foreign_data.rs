@@ -1,9 +1,11 @@
-//! Refuses to begin a store in a directory of another object store.
+//! Prevents creating a store in a directory that holds another object store's data.
 //!
-//! Somebody who replaces MinIO by Ferrozone and keeps the volume expects the old buckets. An empty
-//! store would look like lost data to them, and to a client that synchronises from it.
+//! A user who replaces MinIO with Ferrozone and keeps the volume expects to see the old buckets. An
+//! empty store would look like data loss, both to that user and to a client that synchronizes from
+//! it.
 //!
-//! Invariant: a directory in which this server has data already is never refused.
+//! Invariant: a directory that already holds Ferrozone data passes this check. Foreign data in it
+//! only causes a warning.
 
 use std::path::{Path, PathBuf};
 
@@ -67,10 +69,10 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Looks for a marker in a directory and in those directly below it, because MinIO often has one
-/// for each drive.
+/// Searches a directory and its direct subdirectories for a marker. MinIO often has one
+/// subdirectory per drive.
 fn find_marker(dir: &Path) -> Option<(PathBuf, &'static str)> {
-    // Whoever opens an unreadable directory reports that better.
+    // An unreadable directory is reported later, with a better message, when it is opened.
     let names = fs::current().list_at_most(dir, ENTRIES_MAX).unwrap_or_default().into_iter();
     std::iter::once(dir.to_owned())
         .chain(names.map(|name| dir.join(name)).filter(|path| fs::is_dir(path)))

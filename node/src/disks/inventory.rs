@@ -1,10 +1,12 @@
-//! What a disk holds of the metadata: its stamp, its replicas and its automatic backups.
+//! Reads and writes the metadata files on one disk: its stamp, its replica directories and its
+//! automatic backups. It also *quarantines* obsolete metadata, by moving it to a `replaced-*`
+//! directory where the server ignores it and an operator can still recover it.
 //!
-//! The stamp's file has two pages, which are written in turn. So a crash leaves the last one whole.
+//! The stamp records committed log positions for rollback detection (`recovery::rollback`). Its
+//! file has two checksummed pages that are written alternately, so a torn write leaves the previous
+//! stamp intact (docs/formats/recovery.md).
 //!
-//! Everything here blocks, for ever if the disk hangs.
-//!
-//! Not here: keeping the stamp current (`recovery::rollback`), the bytes (docs/formats/recovery.md).
+//! All I/O in this module blocks, indefinitely if the disk hangs.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -23,9 +25,8 @@ use wire::message_pack;
 use super::list::{names_in, replica_dir, replicas_in};
 use crate::config::{DATANODE_NAME, Group};
 
-/// The name of the stamp's file.
 const STAMP_NAME: &str = "stamp";
-/// What the directories begin with into which metadata is quarantined.
+/// Name prefix of the directories that hold quarantined metadata.
 pub(crate) const REPLACED_PREFIX: &str = "replaced-";
 /// Bytes of each of the stamp's two pages.
 const PAGE_BYTES: usize = 4096;
@@ -48,7 +49,7 @@ pub(crate) struct FoundBackup {
     pub(crate) end: Option<Position>,
 }
 
-/// What a disk holds.
+/// The metadata found on one disk.
 #[derive(Default)]
 pub(crate) struct MetadataInventory {
     pub(crate) stamp: Option<Stamp>,
@@ -57,7 +58,7 @@ pub(crate) struct MetadataInventory {
 }
 
 impl MetadataInventory {
-    /// Looks at a disk. It reads a few pages of each replica, and the end of each backup.
+    /// Examines a disk. Reads only a few pages of each replica, and the end of each backup.
     pub(crate) fn read(dir: &Path, cluster: ClusterId) -> anyhow::Result<Self> {
         let mut inventory = Self { stamp: read_stamp(dir, cluster), ..Self::default() };
         for (group, number) in replicas_in(dir)? {
@@ -80,18 +81,19 @@ impl MetadataInventory {
     }
 }
 
-/// Returns the directory of an automatic backup.
 pub(crate) fn backup_dir(dir: &Path, group: Group) -> PathBuf {
     dir.join(format!("backup-{}", group.name()))
 }
 
-/// Returns the directory of a disk's stamp. It lies with the objects, which may be mounted apart.
+/// Returns the directory of a disk's stamp. That is the datanode's directory if there is one,
+/// because the objects may be on a separate mount.
 fn stamp_dir(dir: &Path) -> PathBuf {
     let datanode = dir.join(DATANODE_NAME);
     if fs::exists(&datanode.join(IDENTITY_NAME)) { datanode } else { dir.to_owned() }
 }
 
-/// Returns the newer intact page of a stamp's file: its number, which counts the writes, and the stamp.
+/// Decodes the contents of a stamp file. Returns the sequence number and stamp of the newer intact
+/// page, or `None` if neither page is intact.
 pub fn newest_page(bytes: &[u8]) -> Option<(u64, Stamp)> {
     let decode = |page: &[u8]| {
         let (crc, body) = page.split_first_chunk::<4>()?;
@@ -101,7 +103,7 @@ pub fn newest_page(bytes: &[u8]) -> Option<(u64, Stamp)> {
     bytes.chunks(PAGE_BYTES).filter_map(decode).max_by_key(|(number, _)| *number)
 }
 
-/// Returns the stamp of a disk. One that is unreadable or of another store counts as none.
+/// Returns the stamp of a disk, or `None` if it is missing, unreadable or from another store.
 pub(crate) fn read_stamp(dir: &Path, cluster: ClusterId) -> Option<Stamp> {
     let bytes = fs::current().read(&stamp_dir(dir).join(STAMP_NAME)).ok()?;
     Some(newest_page(&bytes)?.1).filter(|stamp| stamp.cluster == cluster)
@@ -114,7 +116,7 @@ pub(crate) fn write_stamp(dir: &Path, stamp: &Stamp) -> std::io::Result<()> {
     let io = fs::current().open_dir(&dir)?;
     let file = io.open(STAMP_NAME, OpenMode::Either)?;
     let before = file.read_at(0, 2 * PAGE_BYTES).unwrap_or_default();
-    // After the highest number, both pages begin again with 0.
+    // When the sequence number wraps, both pages are rewritten with 0.
     let (number, has_wrapped) =
         newest_page(&before).map_or((0, false), |(number, _)| number.overflowing_add(1));
 
@@ -125,29 +127,29 @@ pub(crate) fn write_stamp(dir: &Path, stamp: &Stamp) -> std::io::Result<()> {
         file.write_at(number % 2 * PAGE_BYTES as u64, &[&page])?;
         return file.sync_data();
     }
-    // Both pages are made at once, so that a full disk never refuses a later stamp.
+    // Allocate both pages now, so that later writes succeed on a full disk.
     file.write_at(0, &[&page, &page])?;
     file.sync_all()?;
     io.sync_names()
 }
 
-/// Returns whether a name in a replica's directory is no part of the replica.
+/// Returns whether an entry in a replica's directory is unrelated to the replica's data.
 fn is_beside_metadata(name: &str) -> bool {
     name == "lock" || name == LOST_AND_FOUND || name.starts_with(REPLACED_PREFIX)
 }
 
-/// Returns whether a directory is missing or holds only what an empty file system, a refused start
-/// or a recovery leaves.
+/// Returns whether a directory is missing, or contains only `lost+found`, a lock file and
+/// quarantined metadata.
 pub(crate) fn is_empty(dir: &Path) -> bool {
     match fs::current().list(dir) {
         Ok(names) => names.iter().all(|name| is_beside_metadata(name)),
-        // Whoever opens the directory reports any other error better.
+        // Any other error is reported later, with a better message, when the directory is opened.
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }
 }
 
-/// Moves the directory of a replica or a backup into `replaced-NUMBER` beside it, so that it is never
-/// used again. Of a mount point it moves the contents. Returns where they are now.
+/// Moves a replica or backup directory into a sibling `replaced-NUMBER`, so that it is never used
+/// again. For a mount point, moves the contents instead. Returns the quarantine directory.
 pub(crate) fn quarantine(dir: &Path, number: u64) -> anyhow::Result<PathBuf> {
     let (disk, name) = dir.parent().zip(dir.file_name()).context("it is no directory")?;
     let (files, quarantined) = (fs::current(), disk.join(format!("{REPLACED_PREFIX}{number}")));
@@ -163,12 +165,13 @@ pub(crate) fn quarantine(dir: &Path, number: u64) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Moves all of a directory but `kept` into `replaced-NUMBER` inside it, and returns that.
+/// Moves everything in `dir` except `kept` into `dir/replaced-NUMBER`, and returns that path.
 pub(crate) fn quarantine_contents(dir: &Path, number: u64, kept: &str) -> anyhow::Result<PathBuf> {
     let (files, quarantined) = (fs::current(), dir.join(format!("{REPLACED_PREFIX}{number}")));
     let mut names = names_in(dir)?;
     names.retain(|name| !is_beside_metadata(name) && name != kept);
-    // Without its identity, what is left is no replica.
+    // Move the identity file first, so that a crash does not leave a partial replica that looks
+    // complete.
     names.sort_by_key(|name| name != consensus::IDENTITY);
 
     let move_all = || {

@@ -1,25 +1,26 @@
-//! What each disk of a set records about the set, and what else lies in its directory.
+//! The disk list (`disks.json`), and the layout of a disk's directory.
+//!
+//! Every disk stores its own id and a list of all the node's disks, so any one of them reveals
+//! which others are missing (`discovery`).
 //!
 //! ```text
-//!   DIR/disks.json          the list of disks, and which of them this is
-//!   DIR/disk1/              its datanode
-//!   DIR/om, DIR/om.ID       its replica of OM, if it has one: the server's first, or that with ID
-//!   DIR/scm, DIR/scm.ID     the same for SCM
-//!   DIR/cluster.json, credentials.json, endpoints.json      only where there is a replica or a backup
-//!   DIR/backup-om, backup-scm      its automatic backups, if it has any
-//!   DIR/stamp, or disk1/stamp      how far the metadata has come
-//!   DIR/replaced-N/         metadata that a recovery has quarantined
-//!   DIR/write-test          exists for a moment, before the disk returns into service
-//!   DIR/replace             an operator has allowed this empty directory to be formatted
-//!   DIR/adopt               an operator has allowed another node to take this disk
+//! DIR/disks.json               this disk's id, and the list of all disks
+//! DIR/disk1/                   its datanode
+//! DIR/om, DIR/om.ID            its OM replica, if any, with raft id 1 or ID
+//! DIR/scm, DIR/scm.ID          the same for SCM
+//! DIR/cluster.json, ...        copies of the node's keys and other files (`shared_files`)
+//! DIR/backup-om, backup-scm    its automatic backups, if any
+//! DIR/stamp, or disk1/stamp    committed log positions, for rollback detection
+//! DIR/replaced-N/              quarantined metadata
+//! DIR/write-test               a temporary file that tests the disk before it returns to service
+//! DIR/replace                  an operator has allowed this empty directory to be formatted
+//! DIR/adopt                    an operator has allowed another node to take this disk
 //! ```
 //!
-//! A node with one directory has no list. Apart from that its directory is the same, so it can become
-//! the first of several disks as it is.
+//! A node with one directory has no list. The layout is otherwise the same, so that directory can
+//! become the first of several disks without conversion.
 //!
-//! Everything here blocks, for ever if the disk hangs.
-//!
-//! Not here: which directories may be used (`discovery`).
+//! All I/O in this module blocks, indefinitely if the disk hangs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -39,7 +40,7 @@ use crate::config::{Group, STORE_NAMES};
 pub(crate) use crate::files::LIST_NAME;
 use crate::files::{read_json, write_json, write_unless_disk_full};
 
-/// The name of the operator's permission to format.
+/// The marker file that `ferrozone disk replace` writes to allow formatting.
 pub(crate) const REPLACE_NAME: &str = "replace";
 /// The name of the file with which a disk is tested before it returns.
 pub(crate) const TEST_NAME: &str = "write-test";
@@ -54,7 +55,7 @@ pub(crate) struct DiskList {
     /// In a legacy list, the epoch of the last restore. A disk with a lower one has missed it.
     #[serde(default)]
     pub(crate) generation: u64,
-    /// Rises with each start and each change, at least to the time in milliseconds.
+    /// Increases with each startup and each change, to at least the current time in milliseconds.
     pub(crate) epoch: u64,
     /// Where each disk was last seen.
     pub(crate) paths: BTreeMap<Uuid, PathBuf>,
@@ -64,13 +65,13 @@ pub(crate) struct DiskList {
     /// Whether the store has served with several data disks. It must not start with one afterwards.
     #[serde(rename = "is_raised")]
     pub(crate) has_several_data_disks: bool,
-    /// The hardware that was last seen at each path. A disk that is dead cannot tell.
+    /// The hardware last seen at each path, so that a dead drive can still be identified.
     #[serde(default)]
     pub(crate) drives: BTreeMap<PathBuf, Drive>,
 }
 
 impl DiskList {
-    /// Raises the epoch. Disks that were apart are ordered by the time.
+    /// Increases the epoch. Using the clock also orders the lists of disks that ran separately.
     pub(crate) fn advance(&mut self) {
         self.epoch = wire::clock::now_ms().max(self.epoch + 1);
     }
@@ -102,7 +103,7 @@ impl ListFile {
         write_json(&dir.join(LIST_NAME), self)
     }
 
-    /// Like [`Self::write`] on a disk that has a list. A full disk keeps that.
+    /// Like [`Self::write`], for a disk that already has a list. A full disk keeps its old one.
     pub(crate) fn update(&self, dir: &Path) -> anyhow::Result<()> {
         write_unless_disk_full(&dir.join(LIST_NAME), self)
     }
@@ -134,12 +135,10 @@ pub(crate) fn names_in(dir: &Path) -> anyhow::Result<Vec<String>> {
     }
 }
 
-/// Refuses to treat one of a server's several disks as a whole store.
-///
-/// # Errors
-/// If the directory is such a disk. The message names the others.
+/// Fails if a directory is one of a server's several disks, and so is not a complete store. The
+/// error message lists all the disks.
 pub(crate) fn refuse_member(dir: &Path) -> anyhow::Result<()> {
-    // Whoever opens a directory that cannot be read reports that better.
+    // An unreadable directory is reported later, with a better message, when it is opened.
     if !fs::exists(&dir.join(LIST_NAME)) {
         return Ok(());
     }
@@ -171,7 +170,8 @@ pub(crate) fn reject_part_of_store(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the identity of a replica on a disk. The first has that of a server with one directory.
+/// Returns the Raft identity of a replica on a disk. Raft id 1 has a nil incarnation, as on a
+/// server with one directory.
 pub(crate) fn member_on(
     disk: Uuid,
     raft_id: u64,
@@ -187,16 +187,16 @@ pub(crate) fn member_on(
     }
 }
 
-/// Returns whether a directory with this name in it still counts as empty. A format that failed
-/// leaves the last two.
+/// Returns whether a directory with this entry still counts as empty. A failed format leaves `lock`
+/// and `disks.new` behind.
 pub(crate) fn is_harmless(name: &str) -> bool {
     [LOST_AND_FOUND, REPLACE_NAME, "lock", "disks.new"].contains(&name)
 }
 
-/// Allows the server to format an empty directory, in place of the disk that was there.
+/// Marks an empty directory as the replacement of a failed disk, so that the server may format it.
 ///
 /// # Errors
-/// If the directory is missing or holds anything.
+/// If the directory is missing or not empty, or the marker cannot be written.
 pub fn allow_replacement(dir: &Path) -> anyhow::Result<()> {
     check_replacement(dir)?;
     write_json(&dir.join(REPLACE_NAME), &"The server may format this directory.")
@@ -207,10 +207,10 @@ pub fn is_formatted(dir: &Path) -> bool {
     fs::exists(&dir.join(LIST_NAME))
 }
 
-/// Checks that a directory can replace a disk, without changing it.
+/// Checks that a directory can replace a disk, without modifying it.
 ///
 /// # Errors
-/// If the directory is missing or holds anything.
+/// If the directory is missing, unreadable or not empty.
 pub fn check_replacement(dir: &Path) -> anyhow::Result<()> {
     if !fs::is_dir(dir) {
         bail!("{} does not exist: mount the new disk there first", dir.display());

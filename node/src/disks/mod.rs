@@ -1,4 +1,4 @@
-//! A node's disks: which directories it uses, and what they hold.
+//! A node's disks: which directories it uses, and what they contain.
 //!
 //! ```text
 //!        /d1               /d2            /d3           /d4
@@ -6,20 +6,22 @@
 //!      OM   SCM          OM   SCM       OM   SCM
 //! ```
 //!
-//! Each disk is a datanode, so placement, repair and the balancer treat it as they treat a machine.
-//! Every datanode and replica runs in a bulkhead (`platform::bulkhead`), so an error or a hang of its
-//! disk stops nothing else. A node with one directory cannot continue without it. So its bulkheads
-//! are inline, an error of its disk ends the start, and nothing watches the disk.
+//! Each data disk is a datanode, so placement, repair and the balancer treat it like a machine.
+//! Every datanode and metadata replica runs in a *bulkhead*, a dedicated set of threads
+//! (`platform::bulkhead`), so a disk that fails or hangs stops nothing else. A node with one
+//! directory cannot continue without it. Its bulkheads are therefore *inline* (they have no threads
+//! of their own), a disk error aborts startup, and the disk is not monitored.
 //!
 //! Code map:
-//! * `discovery`: which directories are used at a start. `data_dir`, `foreign_data`, `mount_record`
-//!   and `only_copy` reject those of other stores, and disks that are not mounted;
+//! * `discovery`: decides at startup which directories to use. `data_dir`, `foreign_data`,
+//!   `mount_record` and `only_copy` reject directories of other stores and unmounted disks;
 //! * `adoption`: moves a disk to another node;
 //! * `list`, `inventory`, `shared_files`: the files on each disk;
-//! * `disk`: a disk in service, and its datanode. `set`: all of them;
-//! * `stamps`: how far the metadata has come, according to the disks.
+//! * `disk`: one disk in service, and its datanode. `set`: all of them;
+//! * `stamps`: the committed log positions that the disks have recorded, for rollback detection.
 //!
-//! Not here: taking disks out of service and back (`supervisor`), the reasons (docs/design/0032).
+//! Not here: taking disks out of service and back (`supervisor`), the rationale
+//! (docs/design/cluster.md#disks).
 
 pub(crate) mod adoption;
 pub(crate) mod blocking;

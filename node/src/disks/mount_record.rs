@@ -1,16 +1,22 @@
-//! Keeps a node from founding a store on the mount points of disks that are not mounted.
+//! Prevents a node from creating a new store on the mount points of unmounted disks.
 //!
-//! Such a directory is empty, like a new one. So each start leaves a *mount record* outside the
-//! disks, which says on which file system each directory was. It lies in `cluster.marker_dir`, or
-//! else in the user's state directory, and is found by the paths of the directories. It also has a
-//! stamp, which counts while one of the disks is absent.
+//! If no disk is mounted, all directories are empty, exactly as at a first start. The node would
+//! serve an empty store from the root file system, and the disks cannot reveal the mistake. So the
+//! node keeps a *mount record* outside its disks, with the mount point of each directory. The
+//! record is stored in `cluster.marker_dir` or else in the user's state directory, and is looked up
+//! by the paths of the directories.
 //!
-//! A container or a new user has no record. Then the only sign is that several directories exist,
-//! are empty and lie on one device, which needs the operator's word.
+//! A new Docker container or a different user has no record. The only remaining sign is that
+//! several empty directories are on the same device, which the operator must confirm with
+//! `--one-device`.
+//!
+//! The record also has a *stamp*, the committed log positions that reveal a rollback
+//! (`recovery::rollback`). The stamp is checked only if one of the recorded disks is absent, since
+//! that disk may have had the newest stamp.
 //!
 //! Invariants:
-//! * A record that is missing, damaged or cannot be written stops nothing.
-//! * A record never stops a node that has all its disks.
+//! * A record that is missing, corrupt or unwritable never prevents startup.
+//! * A record never prevents the startup of a node that has all its disks.
 //!
 //! Not here: a store of which only some disks are missing (`discovery`, `only_copy`).
 
@@ -32,7 +38,6 @@ use crate::files::{read_json, write_json};
 /// The beginning of a record's name. A random number and `.json` follow.
 const NAME_PREFIX: &str = "disks-";
 
-/// The contents of a record.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MountRecord {
     cluster: ClusterId,
@@ -41,7 +46,7 @@ struct MountRecord {
     /// The ids of those disks.
     #[serde(default)]
     disks: BTreeSet<Uuid>,
-    /// It may be a minute old.
+    /// Updated about once a minute, so it may lag behind the disks' stamps.
     #[serde(default)]
     stamp: Stamp,
 }
@@ -63,9 +68,8 @@ struct RecordedDirectory {
     is_mounted: bool,
 }
 
-/// Refuses to make a new store in the node's directories if they may be disks that are not mounted.
-/// Call it only if all are empty. `devices` has those that exist, unless the operator has allowed
-/// them to be formatted.
+/// Fails if the node's directories may be unmounted disks. Call it only if all of them are empty.
+/// `devices` has the device of each existing directory that is not marked as a replacement.
 pub(crate) async fn refuse_unmounted(
     config: &Config,
     devices: &[(&Path, u64)],
@@ -85,7 +89,7 @@ pub(crate) async fn refuse_unmounted(
         );
     }
 
-    // MinIO's users expect its compose files to work as they are.
+    // MinIO's users expect their compose files to work unchanged.
     if config.allows_one_device || config.is_minio() {
         return Ok(());
     }
@@ -104,8 +108,8 @@ pub(crate) async fn refuse_unmounted(
     Ok(())
 }
 
-/// Returns the record of this store about the node's directories. `present` are the disks that are
-/// here.
+/// Returns this store's mount record for the node's directories. `present` has the ids of the disks
+/// that were found.
 pub(crate) async fn read(
     config: &Config,
     cluster: ClusterId,
@@ -121,8 +125,8 @@ pub(crate) async fn read(
     Some(FoundMountRecord { path, stamp: record.stamp, absent })
 }
 
-/// Writes the record, with the ids of the disks in use by their path. It counts as a stamp at the
-/// next start if one of these or of the `absent` ones is missing.
+/// Writes the mount record. `in_use` maps paths to disk ids. The next startup checks the record's
+/// stamp if one of these disks or of the `absent` ones is missing.
 pub(crate) async fn write(
     config: &Config,
     in_use: BTreeMap<PathBuf, Uuid>,
@@ -144,7 +148,7 @@ pub(crate) async fn write(
         let disks = in_use.into_values().chain(absent).collect();
         replace(&dir, &named, &MountRecord { cluster: stamp.cluster, mount_points, disks, stamp })
     };
-    // It is tried again each minute, which needs no further line in the log.
+    // The write is retried every minute, so only the first failure is logged.
     if let Err(error) = on_disk(keep).await
         && is_first
     {
@@ -202,7 +206,7 @@ fn look_up(dir: &Path, named: &BTreeSet<PathBuf>) -> BTreeMap<PathBuf, RecordedD
     recorded
 }
 
-/// Writes a record in place of all that name one of these directories. Blocking.
+/// Writes a record, replacing all records that list one of these directories. Blocking.
 fn replace(dir: &Path, named: &BTreeSet<PathBuf>, record: &MountRecord) -> anyhow::Result<()> {
     let is_about_them = |(_, old): &(PathBuf, MountRecord)| {
         old.mount_points.keys().any(|path| named.contains(path))
@@ -215,8 +219,8 @@ fn replace(dir: &Path, named: &BTreeSet<PathBuf>, record: &MountRecord) -> anyho
         files.create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
         write_json(&dir.join(format!("{NAME_PREFIX}{:016x}.json", wire::random::u64())), record)?;
 
-        // Otherwise each store that a test has made and deleted would leave a file. Another server
-        // may remove the same ones now.
+        // Remove the records of deleted stores, which tests would otherwise accumulate. Errors are
+        // ignored, because another server may be removing the same files.
         for (file, _) in others.iter().filter(|(_, other)| other.is_of_deleted_store()) {
             let _ = files.remove_file(file);
         }
@@ -229,7 +233,7 @@ fn replace(dir: &Path, named: &BTreeSet<PathBuf>, record: &MountRecord) -> anyho
 }
 
 impl MountRecord {
-    /// Returns whether all directories are gone, although their file systems are there. Blocking.
+    /// Returns whether all directories are gone although their file systems are mounted. Blocking.
     fn is_of_deleted_store(&self) -> bool {
         let is_gone = |path: &Path| {
             fs::current().metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)

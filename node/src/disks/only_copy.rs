@@ -1,11 +1,12 @@
-//! Keeps a single server from starting empty when a directory with its only copy is missing.
+//! Prevents a server with one data disk from starting when part of its store is missing.
 //!
-//! `om`, `scm` and `disk1` may be mount points, and a disk that is not mounted looks like an unused
-//! one. So a server with one data disk leaves a marker there after its first start. From then on it
-//! formats one of these directories only after `ferrozone disk replace`.
+//! `om`, `scm` and `disk1` may be separate mount points, and an unmounted one looks unused.
+//! Initializing it again would serve an empty store. So the server writes a marker after its first
+//! successful start. From then on, an empty `om` or `scm` requires `ferrozone recover`, and an
+//! empty `disk1` requires `ferrozone disk replace`.
 //!
-//! Not here: a data directory that is missing completely (`mount_record`); clusters, in which other
-//! nodes hold what an empty disk lacks.
+//! Not here: a data directory that is missing entirely (`mount_record`). Clusters need no such
+//! check, because other nodes hold what an empty disk lacks.
 
 use std::path::Path;
 
@@ -23,15 +24,16 @@ const MARKER_NAME: &str = "lived.json";
 /// The text for a person who finds the marker.
 const MARKER_TEXT: &str = "This server has stored data here, and must not start without it.";
 
-/// Refuses the data disk `dir` of a single server if a part of the store is missing there. Blocking.
+/// Fails if part of the store is missing from a single server's data disk `dir`. Blocking.
 pub(crate) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result<()> {
     let has_run = fs::exists(&dir.join(MARKER_NAME));
     let mut parts = Vec::new();
-    // The first start makes the datanode last. With a list, the metadata may be on other disks.
+    // The first start creates the datanode last, so its presence implies metadata. With a disk
+    // list, that metadata may be on other disks.
     let has_datanode = fs::exists(&dir.join(DATANODE_NAME).join(IDENTITY_NAME));
     if (has_run || has_datanode) && !fs::exists(&dir.join(LIST_NAME)) {
         let lost = format!("If it is lost, run: {}", config.recover_command());
-        // A recovery may have made replicas with other numbers.
+        // A recovery may have created replicas with higher raft ids.
         let found = replicas_in(dir)?;
         let newest = |group| found.iter().filter(|it| it.0 == group).map(|it| it.1).max();
         let dirs = Group::ALL.map(|group| replica_dir(dir, group, newest(group).unwrap_or(1)));
@@ -56,7 +58,7 @@ pub(crate) fn refuse_missing_part(config: &Config, dir: &Path) -> anyhow::Result
         );
     }
 
-    // A permission counts for one start.
+    // A replacement marker is valid for one start only.
     let permissions = parts.iter().map(|(part, _)| part.join(REPLACE_NAME));
     for file in permissions.filter(|file| fs::exists(file)) {
         fs::current().remove_file(&file).with_context(|| format!("remove {}", file.display()))?;

@@ -1,4 +1,4 @@
-//! The disks of a running node, in service or not.
+//! Tracks all disks of a running node, including failed and excluded ones.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,14 +13,13 @@ use super::disk::{Disk, name_of};
 use super::list::{DiskList, ListFile};
 use crate::config::Config;
 
-/// A node's disks.
 pub(crate) struct DiskSet {
     config: Arc<Config>,
     /// The disk in each directory, or why the directory was excluded.
     pub(crate) slots: Mutex<BTreeMap<PathBuf, Result<Arc<Disk>, String>>>,
     /// Locked while it is written to the disks.
     pub(crate) list: tokio::sync::Mutex<DiskList>,
-    /// The hardware that the list knew at the start, for the disks that were excluded.
+    /// The hardware recorded in the list at startup, used to describe excluded disks.
     known_drives: BTreeMap<PathBuf, Drive>,
 }
 

@@ -1,5 +1,5 @@
-//! The small files of which several disks keep a copy, so that the node survives the loss of any
-//! one: the keys, root's credentials, the node's record, its endpoints and the targets of alerts.
+//! Replicates the node's small files across its disks, so that they survive the loss of any one:
+//! the cluster keys, the root credentials, the node record, the endpoints and the alert targets.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -22,7 +22,6 @@ use crate::identity::{ClusterIdentity, NodeIdentity};
 /// The contents of each file, by its name.
 type Files = BTreeMap<&'static str, Value>;
 
-/// The shared files of a running node.
 pub(crate) struct SharedFiles {
     config: Arc<Config>,
     disks: Arc<DiskSet>,
@@ -45,7 +44,8 @@ impl SharedFiles {
     }
 
     /// Sets a file, and updates the copies of all files. Returns whether every working disk that
-    /// keeps them has them now. A failure is no error, because a node must run on full disks.
+    /// keeps copies is now current. A failure is only logged, because a node must run on full
+    /// disks.
     pub(crate) async fn set(&self, name: &'static str, value: Value) -> bool {
         let is_retry = self.files.lock().await.insert(name, value.clone()) == Some(value);
         let mut disks = self.disks.working();
@@ -63,8 +63,8 @@ impl SharedFiles {
         is_complete
     }
 
-    /// Replaces `cluster.json` wherever the node keeps it. Fails unless every copy on a working disk
-    /// is replaced. A disk that is out of service keeps an older one, which never counts.
+    /// Replaces every copy of `cluster.json`. Fails unless all copies on working disks were
+    /// replaced. A disk that is out of service keeps an older copy, which startup never prefers.
     pub(crate) async fn store_key(&self, identity: ClusterIdentity) -> anyhow::Result<()> {
         let value = serde_json::to_value(&identity)?;
         let mut shared = self.files.lock().await;
@@ -88,7 +88,7 @@ impl SharedFiles {
         Ok(())
     }
 
-    /// Writes the files that a disk lacks. From then on it keeps them.
+    /// Brings a disk's copies up to date, and includes the disk in future updates.
     pub(crate) async fn copy_to(&self, disk: &Arc<Disk>) -> anyhow::Result<()> {
         let locked = self.files.lock().await;
         let (files, disk) = (locked.clone(), disk.clone());
@@ -121,7 +121,7 @@ pub(crate) fn read_shared_files(config: &Config, node: &NodeIdentity) -> anyhow:
     if let Some(record) = node.record() {
         files.insert(NODE_NAME, serde_json::to_value(record.for_disks(config))?);
     }
-    // This one is only a cache, so its damage stops nothing.
+    // This file is only a cache, so a read error is ignored.
     let alerts = read_json(&config.data_dir.join(ALERTS_NAME)).unwrap_or_default();
     files.extend(alerts.map(|value| (ALERTS_NAME, value)));
     Ok(files)

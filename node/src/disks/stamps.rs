@@ -1,6 +1,7 @@
-//! How far the metadata has come according to a node's disks, and what the leaders said about that.
+//! The in-memory state of rollback detection: the node's stamps, and which leaders accepted them.
 //!
-//! Not here: the stamp's file (`inventory`), the exchange with the leaders (`recovery::rollback`).
+//! A *stamp* is a disk's record of a committed log position of each Raft group.
+//! `recovery::rollback` explains the protocol, and `inventory` stores the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use super::list::replica_dir;
 use super::mount_record::FoundMountRecord;
 use crate::config::{Config, Group};
 
-/// A verdict by which a leader has accepted the stamps.
+/// A leader's confirmation that its history contains the node's stamps.
 #[derive(Clone)]
 pub(crate) struct Acceptance {
     /// When the leader was asked.
@@ -32,25 +33,25 @@ pub(crate) struct Acceptance {
 /// What the leaders have said about the stamps.
 #[derive(Default)]
 pub(crate) struct Acceptances {
-    /// The groups whose leader has accepted them when it was last asked.
+    /// The groups whose leader accepted the stamps in the latest check.
     pub(crate) by_group: BTreeMap<Group, Acceptance>,
-    /// Counts the disks that were recorded. A verdict says nothing about a later one.
+    /// The number of disks recorded so far. An acceptance does not cover a disk recorded after it.
     pub(crate) disks: u64,
-    /// The parity that SCM has named last.
+    /// The parity in SCM's latest verdict.
     pub(crate) parity: Option<u32>,
 }
 
-/// What a node knows about how far the metadata has come.
+/// The committed log positions that a node knows of.
 #[derive(Default)]
 pub(crate) struct NodeStamps {
-    /// The replicas share them.
+    /// Shared with the local replicas of each group.
     known: Mutex<BTreeMap<Group, Arc<KnownStamps>>>,
     /// The newest position of each group in the stamps of the node's disks.
     pub(crate) newest: Mutex<Stamp>,
     pub(crate) accepted: Mutex<Acceptances>,
-    /// The mount record, if it counts as a stamp, without the groups that have accepted it.
+    /// The mount record, if its stamp must be checked. A group is removed once it has accepted it.
     pub(crate) counted_mount_record: Mutex<FoundMountRecord>,
-    /// When the mount record was written last, and with which stamp. Locked for a whole round.
+    /// The time and stamp of the last write of the mount record. Locked for an entire round.
     pub(crate) recorded: tokio::sync::Mutex<Option<(Instant, Stamp)>>,
 }
 
@@ -60,8 +61,8 @@ pub(crate) fn groups_in(stamp: &Stamp) -> impl Iterator<Item = (Group, GroupStam
 }
 
 impl NodeStamps {
-    /// Collects what the disks and the mount record say. Refuses disks of which some were recovered
-    /// apart.
+    /// Collects the stamps of the disks and the mount record. On a node without peers, fails if a
+    /// recovery was run on only a minority of the disks.
     pub(crate) fn gather(
         config: &Config,
         is_alone: bool,
@@ -82,7 +83,8 @@ impl NodeStamps {
             );
         }
 
-        // A store that was restored whole is older than its mount record, and lacks no disk.
+        // A store that was restored in full is older than its mount record, but has no absent disk.
+        // That causes only a warning.
         let is_empty = stamps.known.lock().values().all(|known| known.own().is_empty());
         match mount_record.filter(|_| !is_empty) {
             Some(mount_record) if !mount_record.absent.is_empty() => {
@@ -109,7 +111,8 @@ impl NodeStamps {
         self.known.lock().entry(group).or_default().clone()
     }
 
-    /// Records how far the stamp, the replicas and the backups of a disk have come.
+    /// Records the positions of a disk's stamp, replicas and backups, and invalidates all
+    /// acceptances.
     pub(crate) fn record_inventory(&self, path: &Path, inventory: &MetadataInventory) {
         inventory.stamp.as_ref().inspect(|stamp| self.record(&path.display().to_string(), stamp));
         for replica in &inventory.replicas {
@@ -138,11 +141,12 @@ impl NodeStamps {
         }
     }
 
-    /// Lets the replicas know the stamps of other nodes, so that none leads that lacks one.
+    /// Passes the stamps of other nodes to the local replicas, so that an outdated one cannot lead.
     pub(crate) fn learn(&self, surveys: &BTreeMap<HostPort, NodeSurvey>) {
         for group in Group::possible() {
             let of_node = |survey: &NodeSurvey| {
-                // Until a node has stamped an added group, its replica may be of a failed founding.
+                // Until a node has stamped an added group, its replica may be from a failed
+                // founding attempt.
                 let counts =
                     group.added().is_none() || survey.stamp.groups.contains_key(group.name());
                 let stamps = survey.of(group.name()).stamps.iter().filter(|_| counts);
@@ -152,7 +156,7 @@ impl NodeStamps {
         }
     }
 
-    /// Returns the floor of the newest era of a group that the disks know.
+    /// Returns the floor (the lower bound of the ids) of a group's newest era in the disks' stamps.
     pub(crate) fn era_floor(&self, group: Group) -> u64 {
         self.newest.lock().of(group.name()).position.era.floor
     }
@@ -175,7 +179,8 @@ impl NodeStamps {
     }
 }
 
-/// Returns the disks of the newest era, if the others seem to have gone on without them.
+/// Returns the disks of the newest era if they are a minority, counting the mount record. This
+/// suggests that a recovery was tried on a copy while the store continued on the other disks.
 pub(crate) fn recovered_apart(
     stamps: &BTreeMap<PathBuf, Stamp>,
     mount_record: Option<&FoundMountRecord>,

@@ -1,19 +1,26 @@
-//! Where the other nodes are, as far as this process knows.
+//! The in-memory address book, with which nodes find each other after their addresses change.
 //!
-//! Normally SCM and the Raft groups know all addresses. But if every machine moves at once, no leader
-//! can be elected, because each voter calls the others at their old addresses. So the nodes also find
-//! each other without a leader:
+//! Normally SCM and the Raft groups know every node's address. But if all machines get new
+//! addresses at the same time, each voter keeps calling the others at their old ones. No leader can
+//! be elected, so the new addresses can never be committed.
+//!
+//! Nodes therefore also exchange addresses without a leader. Each survey request (`cluster::peers`)
+//! carries the caller's address, and each reply lists the addresses that the responder knows. One
+//! working address per node is enough. For example, A, B and C have all moved, and the operator
+//! starts A and C with B's new address in `--peers`:
 //!
 //! ```text
-//!   A and C are started with B's new address.
-//!   A asks B.   B records A's address as a lead.
-//!   C asks B.   B's answer has the lead, so C asks A too.
-//!   B asks its leads.
+//! A calls B           A confirms B. B records A's address as a lead.
+//! C calls B           C confirms B. B records C's address as a lead, and replies with A's.
+//! C calls A           C confirms A. A records C's address as a lead.
+//! A and B call their leads and confirm them. All voters can now reach each other.
 //! ```
 //!
-//! A *lead* is only an address to call. An address is *confirmed* once the node has answered there with
-//! the cluster key, or SCM has heard from it. So outdated hearsay never replaces a working address, and
-//! no timestamps are needed. Raft uses confirmed addresses as hints, and its membership never changes.
+//! A *lead* is an unverified address that is worth calling. An address is *confirmed* once the node
+//! has responded there with proof of the cluster key, or SCM reports the node as live there. Leads
+//! are never used for Raft traffic, so outdated second-hand information never replaces a working
+//! address, and no timestamps are needed. Confirmed addresses are only routing hints: the exchange
+//! never changes a group's membership.
 //!
 //! Not here: making the calls (`cluster::peers`, `cluster::address_refresh`).
 
@@ -51,7 +58,7 @@ impl AddressBook {
         self.leads.iter()
     }
 
-    /// Replaces everything with SCM's addresses of the nodes that run.
+    /// Replaces all entries with SCM's addresses of the live nodes.
     pub(crate) fn reset(&mut self, live: impl IntoIterator<Item = (String, HostPort)>) {
         *self = Self { confirmed: live.into_iter().collect(), leads: VecDeque::new() };
     }

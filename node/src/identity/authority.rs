@@ -1,13 +1,14 @@
-//! The cluster's own certificate authority, and the certificates of its nodes.
+//! The cluster's own certificate authority (CA), and the certificates of its nodes.
 //!
-//! Every node proves itself by the cluster key with each call. Certificates make the connection
-//! private and tie it to the host.
+//! Each call between nodes is authenticated with the cluster key. Certificates encrypt the
+//! connection and bind it to the host.
 //!
-//! They are valid at any time. An expired certificate would stop the cluster, and so would one that
-//! was signed while a clock was ahead. Expiry would not protect anything either, because every node
-//! has the CA key and can sign another. Key rotation is what revokes them.
+//! The certificates are valid at any time. An expired certificate would stop the cluster, and so
+//! would one that was signed while a clock was ahead. Expiry would add no security either, because
+//! every node has the CA key and can sign a new certificate. Certificates are revoked by rotating
+//! the cluster key.
 //!
-//! Not here: using the certificates (TLS in the crate `client`).
+//! Not here: using the certificates (`rpc::http::tls`).
 
 use anyhow::Context;
 use platform::machine::Machine;
@@ -17,7 +18,6 @@ use rcgen::{
 };
 use wire::cluster::join::Fingerprint;
 
-/// A certificate authority with its key.
 pub(crate) struct CertificateAuthority {
     certificate: String,
     issuer: Issuer<'static, KeyPair>,
@@ -32,7 +32,7 @@ impl CertificateAuthority {
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Takes the authority of a cluster from its certificate and its key in PEM.
+    /// Loads a cluster's CA from its certificate and key in PEM.
     pub(crate) fn load(certificate: String, key: &str, cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::from_pem(key).context("the CA key is damaged")?;
         // An issuer needs only its name and key, and the name follows from the cluster's id.
@@ -76,8 +76,8 @@ pub(crate) fn fingerprint_of(certificate: &str) -> anyhow::Result<Fingerprint> {
 
 /// Generates an ECDSA key, which browsers accept.
 ///
-/// A simulated machine gets an Ed25519 key from the seed instead. ECDSA signatures are randomized and
-/// vary in length, so two runs of a seed would differ.
+/// A simulated machine gets an Ed25519 key from the seed instead. ECDSA signatures are randomized
+/// and vary in length, so two runs of a seed would differ.
 fn generate_key() -> Result<KeyPair, rcgen::Error> {
     /// The PKCS #8 encoding of an Ed25519 key, without its 32 bytes (RFC 8410, section 10.3).
     const ED25519_PREFIX: &[u8] =

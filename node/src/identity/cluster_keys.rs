@@ -1,9 +1,13 @@
-//! The cluster's id and keys, and how each step of a rotation changes them.
+//! The cluster's id and keys (`cluster.json`), and their transitions during a key rotation.
 //!
-//! Invariant: no key is ever forgotten, not even one that was only prepared. A node that has since been
-//! lost may have switched to it, and sealed an encryption key with it.
+//! Nodes cannot all switch keys at the same instant, so a rotation has three steps. `Prepare` makes
+//! a node accept the next key. `Switch` makes that the current key, while the previous one is still
+//! accepted. `Settle` stops accepting the previous key.
 //!
-//! Not here: how a node first gets them (`record`), when a step is durable (`rotation`).
+//! Invariant: no key is ever discarded, not even one that was only prepared. A node that has since
+//! been lost may have switched to it, and used it to wrap a key that is stored in the metadata.
+//!
+//! Not here: how a node first gets the keys (`record`), making a step durable (`rotation`).
 
 use std::path::Path;
 
@@ -18,8 +22,8 @@ use wire::om::Secret;
 use super::authority::fingerprint_of;
 use crate::files::{read_json, write_json};
 
-/// The cluster this node belongs to: the contents of `cluster.json`. It alone says how far a rotation
-/// has come, so that each step is one write.
+/// The contents of `cluster.json`: the cluster's id and keys. It holds the entire state of a key
+/// rotation, so that each step is one atomic write.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
     /// The id of the cluster.
@@ -29,11 +33,11 @@ pub struct ClusterIdentity {
     /// The number of the rotation that made the key.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) generation: u64,
-    /// The keys that only open stored secrets, the newest first.
+    /// Earlier keys, newest first. They are used only to decrypt stored secrets.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) former_keys: Vec<Secret>,
-    /// The CA that the last rotation made, or any CA if this is `cluster.key_file`. It replaces that
-    /// of the node's record.
+    /// The CA that the last rotation made, or any CA if this is `cluster.key_file`. It replaces
+    /// that of the node's record.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) authority: Option<(String, Secret)>,
     /// See [`NextKeys::exposed_root`].
@@ -78,17 +82,18 @@ pub(crate) fn random_key() -> Secret {
 }
 
 impl ClusterIdentity {
-    /// Generates a new cluster.
+    /// Generates the id and key of a new cluster.
     pub fn random() -> Self {
         Self { id: ClusterId::random(), key: random_key(), ..Self::default() }
     }
 
-    /// Reads the identity of a cluster that exists.
+    /// Reads a `cluster.json`. Fails if the file is missing, unreadable or malformed.
     pub fn load(file: &Path) -> anyhow::Result<Self> {
         read_json(file)?.with_context(|| format!("{} does not exist", file.display()))
     }
 
-    /// Returns the cluster key. It does not follow later rotations.
+    /// Returns the cluster key, which does not follow later rotations. Fails if a stored key is not
+    /// 64 hexadecimal digits.
     pub fn key(&self) -> anyhow::Result<ClusterKey> {
         Ok(ClusterKey::with_ring(self.id, self.ring()?))
     }
@@ -113,7 +118,7 @@ impl ClusterIdentity {
         })
     }
 
-    /// Returns how far it is. Of the copies on a node's disks, the greatest one counts.
+    /// Returns the rotation state. Among the copies on a node's disks, the greatest state wins.
     pub(crate) fn state(&self) -> KeyState {
         let phase = match (&self.previous, &self.next) {
             (Some(_), _) => KeyPhase::Switched,
@@ -130,9 +135,9 @@ impl ClusterIdentity {
         found.is_ok_and(|found| found.id == self.id && found.generation > self.generation)
     }
 
-    /// Adds the keys that only another copy of this cluster's identity has to the former keys, and
-    /// returns whether there were any. Two sets of disks that ran apart may each have been rotated,
-    /// and each set's secrets open only with its own key.
+    /// Adds keys that only `other` has to the former keys, and returns whether there were any. Two
+    /// sets of disks that ran separately may each have been rotated, and each set's secrets can be
+    /// decrypted only with its own key.
     pub(crate) fn keep_keys_of(&mut self, other: &Self) -> bool {
         // A copy that was never rotated can differ only because it is corrupt.
         let was_rotated = other.generation > 0 || other.next.is_some();
@@ -161,12 +166,12 @@ impl ClusterIdentity {
         if old.as_ref() == Some(&merged) { Ok(()) } else { write_json(file, &merged) }
     }
 
-    /// Returns whether it accepts two keys.
+    /// Returns whether a rotation is in progress, during which two keys are accepted.
     pub(crate) fn is_rotating(&self) -> bool {
         self.next.is_some() || self.previous.is_some()
     }
 
-    /// Returns it after a step. `authority` is the certificate of the node's present authority.
+    /// Applies one rotation step. `authority` is the certificate of the node's current CA.
     pub(crate) fn advanced(
         mut self,
         step: AdvanceKey,
@@ -202,8 +207,8 @@ impl ClusterIdentity {
         Ok(self)
     }
 
-    /// Returns what it becomes on a node that has missed a rotation, given the cluster's identity.
-    /// `None` unless that is newer.
+    /// Merges the cluster's current identity into that of a node that has missed a rotation.
+    /// Returns `None` unless `newer` is a later state of the same cluster.
     pub(crate) fn renewed_by(&self, newer: &Self) -> Option<Self> {
         if newer.id != self.id || newer.state() <= self.state() {
             return None;

@@ -3,7 +3,8 @@
 //! Their file is readable only by the server's user. There is no default password: without
 //! `FERROZONE_ROOT_USER` and `FERROZONE_ROOT_PASSWORD` (or MinIO's names for them) they are random.
 //!
-//! Not here: other users (IAM); keeping the credentials equal on all nodes (`supervisor::root_key`).
+//! Not here: other users (IAM); keeping the credentials equal on all nodes
+//! (`supervisor::root_key`).
 
 use std::path::Path;
 
@@ -36,16 +37,17 @@ pub struct Credentials {
 /// Where the root credentials came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CredentialsOrigin {
-    /// Generated just now, so they are shown once.
+    /// Generated at this start, so they are shown once.
     Generated,
-    /// Kept from an earlier start.
+    /// Stored by an earlier start.
     Kept,
-    /// Given by the environment.
+    /// Set by environment variables.
     Given,
 }
 
 impl Credentials {
-    /// Reads the credentials that `ferrozone env` prints.
+    /// Reads `credentials.json` in a data directory. Fails if it is missing, unreadable or
+    /// malformed.
     pub fn load(data_dir: &Path) -> anyhow::Result<Self> {
         let file = credentials_file(data_dir);
         read_json(&file)?.with_context(|| {
@@ -57,7 +59,7 @@ impl Credentials {
         })
     }
 
-    /// Generates new credentials.
+    /// Generates a 20-character access key and a 40-character secret.
     pub fn random() -> Self {
         Self {
             access_key: random_string(20, ACCESS_KEY_LETTERS),
@@ -117,7 +119,7 @@ impl Credentials {
 pub(crate) struct RootKeyFile {
     #[serde(flatten)]
     pub(crate) key: RootKey,
-    /// The digest of the credentials that the environment gave last.
+    /// The digest of the credentials last seen in the environment, to detect a change.
     given_digest: Option<String>,
 }
 
@@ -154,13 +156,14 @@ impl RootKeyFile {
                 (Some(kept), Some(mut given))
                     if kept.given_digest != given_digest && !kept.key.supersedes(&given.key) =>
                 {
-                    // OM may have lost this history in a recovery.
+                    // Pass the key's history along, because OM may have lost it in a recovery.
                     (given.key.generation, given.key.former) =
                         (kept.key.generation, kept.key.former);
                     return Ok((given, RootKeyIntent::Change, CredentialsOrigin::Given));
                 }
                 (Some(kept), _) => return Ok((kept, RootKeyIntent::Copy, CredentialsOrigin::Kept)),
-                // Without a generation, this copy only stands in until the node has fetched OM's.
+                // This placeholder has no generation, and is used only until the node has fetched
+                // OM's key.
                 (None, given) if !is_alone => {
                     let placeholder = given.unwrap_or_else(|| of(Credentials::random()));
                     return Ok((placeholder, RootKeyIntent::Copy, CredentialsOrigin::Kept));

@@ -1,4 +1,4 @@
-//! The URLs of a running node. It keeps them in its data directory, where commands find them.
+//! The URLs of a running node. They are stored in its data directory, where CLI commands find them.
 
 use std::path::{Path, PathBuf};
 
@@ -12,19 +12,20 @@ use crate::files::read_json;
 /// Where a running server listens: `endpoints.json` in its data directory.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Endpoints {
-    /// URL of S3.
+    /// URL of the S3 API. Empty if the node has no gateway.
     pub s3: String,
-    /// URL of the operators' port.
+    /// URL of the admin port.
     pub admin: String,
     /// URL of the web console, if it is served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console: Option<String>,
-    /// Region of the service.
+    /// The S3 region (`s3.region`).
     pub region: String,
     /// File with the root credentials, if `cluster.credentials_file` is set.
     #[serde(default)]
     pub credentials_file: Option<PathBuf>,
-    /// File with the certificate of S3. Commands recognise the server by it, whatever name it has.
+    /// The S3 port's certificate file. CLI commands pin this certificate, regardless of its host
+    /// names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3_certificate: Option<PathBuf>,
     /// File with the certificate of the admin port.
@@ -36,7 +37,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Returns the path of the file.
+    /// Returns the path of `endpoints.json` in a data directory.
     pub fn file(data_dir: &Path) -> PathBuf {
         data_dir.join("endpoints.json")
     }

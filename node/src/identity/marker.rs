@@ -1,8 +1,8 @@
-//! A file outside the disks in which a machine remembers which node it was.
+//! A marker file outside the disks that records which node last ran on this machine.
 //!
-//! The disks carry a node's identity, so they cannot reveal two mistakes themselves: that all of them
-//! are empty or unmounted, and that all of them are another node's. The marker is only advisory. A
-//! reinstalled machine or a container has none.
+//! A node's identity is stored on its disks, so the disks cannot reveal two mistakes: that all of
+//! them are empty or unmounted, or that all of them belong to another node. The marker detects
+//! both. It is best-effort, because a reinstalled machine or a new Docker container has none.
 
 use std::path::{Path, PathBuf};
 

@@ -1,14 +1,14 @@
-//! Who a node is: its record, the cluster's keys, its certificates and root's credentials.
+//! A node's identity: its record, the cluster's keys, its certificates and the root credentials.
 //!
-//! Every node has a [`NodeIdentity`]. A single server is the founder of a cluster of one, and has no
-//! address yet. It gets a record and a CA when it first starts with `--advertise`.
+//! Every node has a [`NodeIdentity`]. A single server is the founder of a cluster of one, and has
+//! no address yet. It gets a record and a CA when it first starts with `--advertise`.
 //!
 //! Code map:
 //! * `record`: the node's name, address, certificates and known peers;
-//! * `addresses`: where the other nodes are. `marker`: which node this machine was;
+//! * `addresses`: the addresses of other nodes. `marker`: which node last ran on this machine;
 //! * `cluster_keys`: `cluster.json`. `rotation`: the keys of a running node, and their rotation;
 //! * `authority`: the cluster's CA. `tls`: the certificates of the ports;
-//! * `credentials`: root's access key. `endpoints`: how commands find the node and that key.
+//! * `credentials`: root's access key. `endpoints`: how CLI commands find the node and that key.
 //!
 //! Not here: how a node gets its identity from a cluster (`cluster::join`).
 

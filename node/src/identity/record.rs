@@ -1,8 +1,8 @@
-//! A node's identity, and the record in which each of its disks keeps it.
+//! A node's identity, and the node record (`cluster-node.json`) that stores it on each disk.
 //!
 //! The record normally includes the CA key, so that any node can admit another. With
-//! `cluster.key_file` that key is kept only in that file, and the node's own certificate is signed
-//! again at each start.
+//! `cluster.key_file`, the CA key is stored only in the key file, and the node's own certificate is
+//! signed again at each start.
 //!
 //! Not here: joining (`cluster::join`).
 
@@ -36,10 +36,10 @@ const DUPLICATE_TTL: Duration = Duration::from_secs(600);
 /// A certificate and its key, both in PEM.
 pub(crate) type KeyedCertificate = (String, String);
 
-/// The contents of the node's file.
+/// The contents of `cluster-node.json`.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NodeRecord {
-    /// Rises with each change. The highest one on any disk counts.
+    /// Increases with each change. The copy with the highest revision wins.
     pub(crate) revision: u64,
     pub(crate) cluster: ClusterId,
     /// Nil in a legacy record, until [`Self::upgrade`].
@@ -50,15 +50,16 @@ pub(crate) struct NodeRecord {
     joined_ms: u64,
     pub(crate) name: String,
     pub(crate) address: HostPort,
-    /// Whether the store began here. Its first replicas have the raft id 1.
+    /// Whether the store was created on this node. Its first replicas have raft id 1.
     pub(crate) is_founder: bool,
     /// Every node has the authority's key, so that any of them can admit another.
     pub(crate) authority: KeyedCertificate,
     own: KeyedCertificate,
-    /// The fingerprints from before rotations. The token with which the node joined has one of them.
+    /// The fingerprints from before rotations. The token with which the node joined has one of
+    /// them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     former_fingerprints: Vec<Fingerprint>,
-    /// The names of the nodes with voters, and some nodes with datanodes, as they were last seen.
+    /// The last known addresses and names of the nodes with voters.
     pub(crate) voters: BTreeMap<HostPort, String>,
     pub(crate) datanodes: BTreeSet<HostPort>,
 }
@@ -99,10 +100,10 @@ impl NodeRecord {
         Ok(Self { is_founder: true, ..Self::new(cluster, authority, name, address)? })
     }
 
-    /// Gives a legacy record its id, and replaces its certificate, which expires after ten years.
+    /// Gives a legacy record an id, and replaces its certificate, which expires after ten years.
     ///
-    /// The CA keeps its certificate, and thus the cluster its fingerprint. That one expires too, but
-    /// nodes use it as a trust anchor, whose validity is not checked (RFC 5280, section 6.1.1).
+    /// The CA certificate is kept, so the cluster's fingerprint does not change. It expires too,
+    /// but nodes use it as a trust anchor, whose validity is not checked (RFC 5280, section 6.1.1).
     pub(crate) fn upgrade(&mut self) -> anyhow::Result<()> {
         if !self.id.0.is_nil() {
             return Ok(());
@@ -148,7 +149,7 @@ impl NodeRecord {
         !self.authority.1.is_empty()
     }
 
-    /// Returns it as the disks may store it.
+    /// Returns the record to store on the disks, without private keys if `cluster.key_file` is set.
     pub(crate) fn for_disks(mut self, config: &Config) -> Self {
         if config.cluster.key_file.is_some() {
             (self.authority.1, self.own.1) = Default::default();
@@ -169,8 +170,8 @@ pub(crate) struct NewKeys {
     pub(crate) root: Option<serde_json::Value>,
 }
 
-/// A node's place in its cluster. [`crate::join::prepare`] returns it. The default is that of a
-/// single server: the founder of a cluster of one, without an address.
+/// A node's identity in its cluster, as returned by [`crate::join::prepare`]. The default is that
+/// of a single server: the founder of a cluster of one, without an address.
 #[derive(Default)]
 pub struct NodeIdentity {
     /// `None` until the node has an address.
@@ -183,7 +184,7 @@ pub struct NodeIdentity {
     pub(crate) renewed: Option<ClusterIdentity>,
     /// The digest of the secret of `--peers`.
     pub(crate) shared_secret: Option<[u8; 32]>,
-    /// The number of nodes that this one starts with for the first time, or 0.
+    /// The number of `--peers` if this is the node's first start, or else 0.
     pub(crate) new_peers: usize,
     new_keys: Option<NewKeys>,
     /// Distinguishes this process from others with the same record.
@@ -214,7 +215,6 @@ impl NodeIdentity {
         })
     }
 
-    /// Returns a copy of the record, if the node has an address.
     pub(crate) fn record(&self) -> Option<NodeRecord> {
         self.read(NodeRecord::clone)
     }
@@ -252,7 +252,8 @@ impl NodeIdentity {
         })
     }
 
-    /// Records that a process with this node's identity has called. Returns whether that is news.
+    /// Records a call from another process with this node's identity. Returns whether it was not
+    /// already known.
     pub(crate) fn record_duplicate(&self, address: HostPort) -> bool {
         let is_new = self.duplicate_at().as_ref() != Some(&address);
         *self.duplicate.lock() = Some((address, Instant::now()));
@@ -298,13 +299,13 @@ impl NodeIdentity {
         })
     }
 
-    /// Returns whether the store began on this node.
+    /// Returns whether the store was created on this node.
     pub(crate) fn is_founder(&self) -> bool {
         self.read(|record| record.is_founder).unwrap_or(true)
     }
 
-    /// Returns whether this is the founder and knows no other node. Then nothing has a copy
-    /// elsewhere, and no other node can help it to start.
+    /// Returns whether this node is the founder and knows of no other node. In that case no data
+    /// has a copy elsewhere, and startup cannot rely on peers.
     pub(crate) fn is_alone(&self) -> bool {
         let knows_no_other = |record: &NodeRecord| {
             record.is_founder && record.datanodes.iter().all(|address| *address == record.address)
@@ -322,8 +323,8 @@ impl NodeIdentity {
         self.read(|record| record.voters.clone()).unwrap_or_default()
     }
 
-    /// Returns the addresses of all nodes that this one remembers or has a lead to, which may include
-    /// its own.
+    /// Returns the addresses of all nodes that this one remembers or has a lead to, which may
+    /// include its own.
     pub(crate) fn known_addresses(&self) -> BTreeSet<HostPort> {
         let all = |it: &NodeRecord| it.voters.keys().chain(&it.datanodes).cloned().collect();
         let mut addresses: BTreeSet<_> = self.read(all).unwrap_or_default();
@@ -331,10 +332,10 @@ impl NodeIdentity {
         addresses
     }
 
-    /// Returns the certificate with which the node calls others. A single server has none.
+    /// Returns the TLS configuration for calls to other nodes, or `None` for a single server.
     ///
     /// # Errors
-    /// If it is corrupt.
+    /// If the node's certificate or key is corrupt.
     pub fn internal_tls(&self) -> anyhow::Result<Option<Arc<Tls>>> {
         Ok(self.certificates().map(|own| Tls::of_cluster(&own, true)).transpose()?)
     }
@@ -387,7 +388,7 @@ impl NodeIdentity {
     }
 
     /// Writes the files of a new node. Its first directory counts as empty until both the record
-    /// and the key exist, so whichever is missing comes last.
+    /// and the key exist, so one of these is written last.
     fn store_new_keys(&self, config: &Config, record: &NodeRecord) -> anyhow::Result<()> {
         let (key_file, record_file) = (config.cluster_file(), config.data_dir.join(NODE_NAME));
         let found: Option<ClusterIdentity> = read_json(&key_file)?;
@@ -397,7 +398,7 @@ impl NodeIdentity {
             key_file.display()
         );
 
-        // An existing store gets the record when its start has come far enough.
+        // An existing store gets its record later in startup, from `RecordWriter`.
         let is_stored = found.is_some() && fs::exists(&record_file);
         let Some(new) = self.new_keys.as_ref().filter(|_| !is_stored) else { return Ok(()) };
         let store_key = |keys| write_json(&key_file, &with_authority(keys, record, config));

@@ -1,9 +1,9 @@
-//! A running node's cluster key and certificates, and its part in their rotation.
+//! Applies the steps of a key rotation to a running node's cluster key and certificates.
 //!
-//! Invariant: a step is durable on all disks with keys before the node acts on it.
+//! Invariant: a step is durable on all working disks that hold keys before the node acts on it.
 //!
-//! Not here: the phases ([`wire::cluster::key_rotation`]), the order of the nodes (`admin`), the keys of a node
-//! that was away (`cluster::join`).
+//! Not here: the phases ([`wire::cluster::key_rotation`]), coordinating the nodes (`admin`),
+//! renewing the keys of a node that was offline (`cluster::join`).
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl NodeKeys {
         self.identity.lock().clone()
     }
 
-    /// Takes one step of a rotation. `store` makes its result durable. The future must not be dropped.
+    /// Applies one rotation step. `store` makes the result durable. This is not cancellation-safe.
     pub(crate) async fn advance<Stored: Future<Output = anyhow::Result<()>>>(
         &self,
         step: AdvanceKey,

@@ -34,7 +34,7 @@ impl Certificates {
         })
     }
 
-    /// Replaces the certificates that the cluster has made.
+    /// Replaces the certificates that the cluster's CA has signed.
     pub(crate) fn renew(&self, own: &ClusterCertificates) -> anyhow::Result<()> {
         let all = [&self.admin, &self.console, &self.internal];
         Ok(all.into_iter().flatten().try_for_each(|tls| tls.renew(own))?)
@@ -53,7 +53,7 @@ impl Certificates {
         }
     }
 
-    /// Returns when the first certificate in use on each port expires, in seconds since 1970.
+    /// Returns, for each port, the earliest expiry among its certificates, in Unix seconds.
     pub(crate) fn expiries(&self) -> Vec<(&'static str, i64)> {
         let first_expiry = |tls: &Tls| {
             let certificates = tls.certificates();

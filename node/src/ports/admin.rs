@@ -1,5 +1,5 @@
-//! The routes of the operators' port. Health and metrics answer at once. The admin API needs the
-//! clients that the roles make, so it is added later.
+//! The routes of the admin port. Health checks and metrics are available immediately. The admin API
+//! needs the clients of the roles, so it is added once those have started.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +24,7 @@ use crate::identity::tls::Certificates;
 /// Minimum number of characters in the token for metrics. Nothing limits the rate of guesses.
 const TOKEN_LENGTH_MIN: usize = 16;
 
-/// The admin API of this process, once it is there.
+/// The admin API's router, which is set after the roles have started.
 #[derive(Clone, Default)]
 pub(crate) struct AdminApi(Arc<OnceLock<Router>>);
 
@@ -43,7 +43,6 @@ impl AdminApi {
     }
 }
 
-/// Starts to record metrics.
 pub(crate) fn start_metrics(
     config: &Config,
     certificates: Certificates,
@@ -83,7 +82,6 @@ fn metrics_token(admin: &Admin) -> anyhow::Result<Option<String>> {
     Ok(Some(token.to_owned()))
 }
 
-/// Returns the routes of the port.
 pub(crate) fn router(
     config: &Config,
     readiness: Readiness,
@@ -98,7 +96,8 @@ pub(crate) fn router(
     }))
 }
 
-/// Tells the admin API where a call comes from, for its policies and its limit of wrong signatures.
+/// Attaches a request's origin, which the admin API needs for policies and to throttle failed
+/// authentications.
 pub(crate) fn describe_origin(
     request: &mut Request,
     proxies: &TrustedProxies,

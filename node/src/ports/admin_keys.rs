@@ -1,6 +1,6 @@
-//! Makes the next keys for the admin API, which leads their rotation.
+//! Generates the new keys for a key rotation, which the admin API coordinates.
 //!
-//! Not here: the steps of a node (`identity::rotation`).
+//! Not here: applying the steps on a node (`identity::rotation`).
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub(crate) struct AdminKeys {
 }
 
 impl AdminKeys {
-    /// Returns the signature of root's present secret by a key.
+    /// Returns the MAC of root's current secret under `key`.
     fn sign_root(&self, key: Secret) -> anyhow::Result<String> {
         let key = ClusterIdentity { key, ..ClusterIdentity::default() }.key()?;
         Ok(hex::encode(key.mac("exposed root", &[self.root.credentials().secret_key.as_bytes()])))
@@ -48,7 +48,7 @@ impl admin::KeyIssuer for AdminKeys {
 
     fn is_root_exposed(&self) -> bool {
         let ClusterIdentity { key, exposed_root, generation, .. } = self.keys.identity();
-        // A node that was away may have an even older secret.
+        // A node that was offline may have an even older secret.
         (generation > 0 && !self.root.has_synced())
             || self.sign_root(key).is_ok_and(|signature| signature == exposed_root)
     }

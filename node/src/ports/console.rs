@@ -28,15 +28,14 @@ use super::admin::{AdminApi, describe_origin};
 /// Time between two measurements of the space on all disks.
 const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The gateway of this process, once it serves. It must end with its last request, so nobody keeps
-/// it here.
+/// A weak reference to the local gateway, once it serves. The gateway must be dropped with its last
+/// request.
 #[derive(Default)]
 pub(crate) struct LocalGateway(OnceLock<Weak<Gateway>>);
 
 impl LocalGateway {
     /// Makes the gateway known. Only the first call counts.
     pub(crate) fn set(&self, gateway: &Arc<Gateway>) {
-        // If it is already set, the first value stays.
         let _ = self.0.set(Arc::downgrade(gateway));
     }
 
@@ -79,7 +78,6 @@ impl GatewayService for LocalGateway {
     }
 }
 
-/// Returns the console's routes.
 pub(crate) fn router(
     settings: ConsoleSettings,
     gateway: Arc<LocalGateway>,
@@ -96,8 +94,8 @@ pub(crate) fn router(
         return plain;
     }
 
-    // A port with a cluster's own certificate also takes plain HTTP from loopback. To a browser
-    // these are two sites, so they share no sessions.
+    // A port with a certificate from the cluster's CA also accepts plain HTTP from loopback.
+    // Browsers treat the two as different sites, so they share no sessions.
     let secure = make(true);
     Router::new().fallback(move |request: Request| {
         let has_tls = request.extensions().get::<TlsSession>().is_some();

@@ -58,7 +58,7 @@ impl Listeners {
         certificates: &Certificates,
         node: &NodeIdentity,
     ) -> anyhow::Result<Endpoints> {
-        // These are for programs on this machine.
+        // These URLs are for clients on this machine.
         let url = |listener: &Listener, tls: &Option<Arc<Tls>>| {
             let address = listener.local_addr()?;
             let has_loopback = address.ip().is_loopback() || address.ip().is_unspecified();
@@ -128,7 +128,7 @@ async fn bind_console(config: &Config) -> anyhow::Result<Option<Listener>> {
     }
 }
 
-/// Binds a port that nobody has asked for. If it is taken, the server starts on a free one.
+/// Binds a default port, or any free port if that one is in use.
 async fn bind_or_any(key: &str, address: SocketAddr) -> anyhow::Result<Listener> {
     match Listener::bind(address).await {
         Ok(listener) => Ok(listener),

@@ -43,12 +43,12 @@ async fn put(
 ) -> Result<(), CallError> {
     target.settings.accounts = vec![account_id(&first_account.0)];
     let stored = match session.call(GetTarget { name: target.name.clone() }).await {
-        // Its secret is sealed under another cluster key.
+        // Its secret is encrypted with another cluster key.
         Err(CallError::Failed(failure)) if failure.status == Status::Internal => None,
         stored => stored?,
     };
 
-    // What no variable can say stays as the operator has set it.
+    // Keep the operator's values for settings that have no MinIO variable.
     if let Some(stored) = stored {
         target.settings.accounts.clone_from(&stored.settings.accounts);
         target.settings.buckets.clone_from(&stored.settings.buckets);

@@ -1,4 +1,4 @@
-//! Opens the gateway, after it has made the root user and the configured buckets known to OM.
+//! Opens the gateway, after registering the root user and the configured buckets in OM.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ async fn try_open(
     create_buckets(config, cluster, &roles.om, &session).await?;
     super::minio_targets::store(config, &root_user(cluster).id, &session).await?;
     session.close().await;
-    // If kept, it would be renewed, although OM has just ended it.
+    // Drop the session, or it would keep being renewed after OM has ended it.
     drop(session);
 
     readiness.wait_for("the gateway");
@@ -103,7 +103,6 @@ async fn try_open(
     gateway.await.context("start the gateway")
 }
 
-/// The datanodes that SCM knows.
 struct ScmDatanodes(Arc<dyn ScmService>);
 
 impl std::fmt::Debug for ScmDatanodes {
@@ -119,7 +118,7 @@ impl DatanodeList for ScmDatanodes {
     }
 }
 
-/// Returns what MinIO's records say about this server.
+/// Returns the fields that describe this server in MinIO-format event records.
 fn event_origin(config: &Config, cluster: &ClusterKey) -> EventOrigin {
     let has_region = config.minio_events.has_region || !config.is_minio();
     EventOrigin {
@@ -131,7 +130,7 @@ fn event_origin(config: &Config, cluster: &ClusterKey) -> EventOrigin {
 
 /// Returns the root user, as `<Owner>` shows it.
 pub(crate) fn root_user(cluster: &ClusterKey) -> UserInfo {
-    // As long as AWS's canonical ids. It stays the same over restarts and differs between clusters.
+    // The id has the length of an AWS canonical user id, is stable, and differs between clusters.
     let id = format!("{0}{0}", cluster.id.0.simple());
     UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
 }
@@ -158,7 +157,7 @@ async fn create_buckets(
         match session.command(make).await {
             Ok(_) => tracing::info!(bucket = %name, "created"),
             Err(CallError::Rejected(Rejection::BucketExists { owner: of })) if of == owner.id => {}
-            // The gateway reserves these names, so the tenant had this one before it was configured.
+            // The gateway reserves these names, so the other account had this one first.
             Err(CallError::Rejected(Rejection::BucketExists { .. })) => bail!(
                 "bucket {name} of the configuration belongs to another account, which would \
                  receive what you upload to it. Configure another name"
@@ -172,7 +171,7 @@ async fn create_buckets(
                     "the disk is full: if this bucket does not exist yet, it is not created now"
                 );
             }
-            // The start depends on group 0 alone.
+            // Startup must depend only on group 0.
             Err(CallError::Failed(failure)) if om.refresh().await.is_ok_and(|it| it.len() > 1) => {
                 tracing::warn!(
                     bucket = %name,

@@ -1,9 +1,9 @@
-//! Named encryption keys in HashiCorp Vault (or OpenBao): its transit engine seals and opens data
-//! keys.
+//! Encrypts and decrypts data keys with named keys in the transit engine of HashiCorp Vault or
+//! OpenBao. The code calls these operations *seal* and *open*.
 //!
-//! The key of SSE-S3 stays with OM, and so does what OM sealed before Vault was configured.
+//! OM still handles the SSE-S3 key, and the data keys that it sealed before Vault was configured.
 //!
-//! Not here: keys of the cluster (OM), encryption of objects (the gateway).
+//! Not here: the cluster's own encryption keys (OM), the encryption of objects (the gateway).
 
 use std::fmt;
 use std::path::PathBuf;
@@ -68,7 +68,7 @@ impl Vault {
         body: &Value,
         field: &str,
     ) -> Result<String, CallError> {
-        // Vault has no other names, and these would change the path.
+        // Vault allows no other key names, and other characters could alter the URL path.
         let is_usual = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
         if !key.chars().all(is_usual) || key.starts_with('.') {
             return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
@@ -97,14 +97,14 @@ impl Vault {
             return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
         }
 
-        // Vault refuses an expired token with the same words. Only a valid one may ask for its
-        // capabilities.
+        // Vault returns the same error for an expired token and for a denied operation. Only a
+        // valid token can query its capabilities, which tells the two apart.
         if status == StatusCode::FORBIDDEN {
             let question = json!({ "paths": [path] });
             let answer = self.post("sys/capabilities-self", &token, &question).await;
             let (status, answer) = answer.map_err(failed)?;
             let capabilities = answer["capabilities"].as_array();
-            // To encrypt with a new name is to create a key, which the token may not do.
+            // Encrypting with an unknown name would create the key, which this token may not do.
             if verb == "encrypt" && capabilities.is_some_and(|all| all.contains(&"update".into())) {
                 return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
             }

@@ -1,8 +1,14 @@
-//! Runs the automatic backups that the leaders have asked this node's disks to keep.
+//! Runs the continuous metadata backups that the Raft leaders assign to this node's disks.
+//!
+//! Object data can survive more disk failures than three voters do, but it is useless without the
+//! metadata. Each leader therefore picks additional disks to hold an *automatic backup*: a Raft
+//! snapshot plus the log entries committed since. The assignment arrives in the leader's reply to
+//! the rollback check (`rollback`). This module starts one worker per backup, and deletes backups
+//! that are no longer assigned.
 //!
 //! Invariants:
-//! * A disk gets the store's keys before it gets a backup.
-//! * A backup from before a recovery is quarantined, never deleted.
+//! * A disk receives the store's keys before it receives a backup.
+//! * A backup that predates a recovery is quarantined (moved to `replaced-*`), never deleted.
 //!
 //! Not here: choosing the disks, and keeping a backup current (`consensus`).
 
@@ -34,20 +40,19 @@ use crate::disks::inventory::{self, backup_dir};
 use crate::replicas::Replicas;
 use crate::role_config;
 
-/// A backup is deleted after the leader has not asked for it in this many rounds, about a minute. The
-/// leader asks for it until the voters and the other backups are enough and current.
+/// A backup is deleted once it has been unassigned for this many rollback checks, about a minute.
+/// The leader keeps it assigned until there are enough up-to-date voters and other backups.
 const UNWANTED_ROUNDS_MAX: u32 = 30;
 
-/// The automatic backups on a node's disks.
 pub(crate) struct AutomaticBackups {
     pub(crate) node: Arc<NodeContext>,
     pub(crate) replicas: Arc<Replicas>,
 }
 
 impl AutomaticBackups {
-    /// Returns the working disks as the leader of a group should know them.
+    /// Describes the working disks to a group's leader, which chooses the backup disks among them.
     pub(crate) fn offers(&self, group: Group) -> Vec<DiskOffer> {
-        // A server that is starting may have fewer voters than it will have in a moment.
+        // Offer no disks during startup, when the server may still be adding voters.
         let disks = self
             .node
             .disks
@@ -82,7 +87,7 @@ impl AutomaticBackups {
         disk.is_only() || (self.node.config.has_one_voter() && !disk.is_for_metadata)
     }
 
-    /// Starts the worker of a backup. It only reads until the leaders have accepted the stamps.
+    /// Starts the worker of a backup. The backup is read-only until the leader accepts the stamps.
     pub(crate) fn start(self: &Arc<Self>, disk: &Disk, group: Group, io: Arc<dyn DiskIo>) {
         let io = disk.fence.guard(io);
         disk.keeps_shared_files.store(true, Ordering::Relaxed);
@@ -109,10 +114,11 @@ impl AutomaticBackups {
         disk.backups.lock().insert(group, (backup, worker));
     }
 
-    /// Starts the backups that a leader asks for, and deletes those that it has long not.
+    /// Starts the backups that the leader has assigned, and deletes those that have long been
+    /// unassigned.
     pub(crate) async fn assign(self: &Arc<Self>, group: Group, verdict: &StampVerdict) {
         for disk in self.node.disks.working() {
-            // A refusal is logged once, although each round tries again.
+            // Every round retries, so only the first failure is logged.
             let had_refused = disk.has_refused_backup.load(Ordering::Relaxed);
             if let Err(error) = self.assign_to_disk(&disk, group, verdict).await
                 && !had_refused
@@ -141,7 +147,7 @@ impl AutomaticBackups {
         }
         let Some(backup) = disk.backup(group) else { return Ok(()) };
 
-        // A sole voter needs room for the state that it rebuilds.
+        // A sole voter needs free space in which to rebuild its state.
         let replicas = Vec::from_iter(self.replicas.of(group).all().into_values());
         let is_here = matches!(&replicas[..], [sole] if Arc::ptr_eq(&sole.disk, disk));
         let kept_bytes = if is_here && self.is_for_rebuild(disk) { verdict.state_bytes } else { 0 };
@@ -161,7 +167,7 @@ impl AutomaticBackups {
         Ok(())
     }
 
-    /// Returns the bytes of a backup from a group's leader, as an automatic backup gets them.
+    /// Streams a snapshot from a group's leader, by the protocol that automatic backups use.
     pub(crate) fn fetch(self: &Arc<Self>, group: Group, is_urgent: bool) -> SnapshotStream {
         let transfer = wire::random::u64();
         let next = move |(backups, piece): (Arc<Self>, u64)| async move {
@@ -187,14 +193,14 @@ impl AutomaticBackups {
         self.all().iter().any(|backup| backup.status.lock().0.state == ProtectionState::Copying)
     }
 
-    /// Stops the workers of the backups, and gives each the last entries.
+    /// Stops the backup workers, and appends the last committed entries to each backup.
     pub(crate) async fn finish(&self) {
         let backups = self.all();
         self.node.disks.working().iter().for_each(|disk| *disk.backups.lock() = Default::default());
         let finish = async |backup: Arc<DiskBackup>| {
             let mut follower = backup.follower.lock().await;
             if backup.room_bytes.lock().is_some() && follower.open().await.is_ok() {
-                // What it lacks is fetched after the next start.
+                // After a failure, the missing entries are fetched at the next start.
                 let _ = follower.follow(&GroupLeader(&self.node.links, backup.group)).await;
             }
         };
@@ -245,7 +251,7 @@ impl Worker for BackupWorker {
         match step {
             Ok(step) => Ok(Progress { has_more: step == BackupStep::More, ..Progress::done(1) }),
             Err(failure) if failure.status == Status::Internal => Err(failure),
-            // Status reports a group without a leader.
+            // `status` already reports a group without a leader.
             Err(_) => Ok(Progress::done(0)),
         }
     }

@@ -1,8 +1,10 @@
-//! Reads backups of the metadata from the replicas of this process, for the admin API and for
-//! scheduled backups. If no node can have all groups, it fetches the others from their leaders.
+//! Streams metadata backups from the local replicas, for the admin API and for scheduled backups.
+//! If the groups are placed on separate nodes, those without a local replica are fetched from their
+//! leaders.
 //!
-//! A follower may lag behind. So a backup begins only when its replica has applied what the leader
-//! had committed when the backup was asked for.
+//! A follower may lag. A backup therefore starts only after the replica has applied everything that
+//! the leader had committed at the time of the request. If no leader responds, an operator's backup
+//! proceeds anyway.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,28 +21,26 @@ use super::automatic_backups::AutomaticBackups;
 use crate::cluster::address_refresh::leader_info;
 use crate::config::Group;
 
-/// How long a backup waits for the leader's answer, and then for its replica to catch up.
+/// How long a backup waits for the leader's commit index, and again for the replica to reach it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the replica is asked meanwhile.
+/// How often the replica's applied index is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The replicas of this process.
+/// The source of the backups that this node can take.
 #[derive(Clone)]
 pub(crate) struct LocalBackups {
     pub(crate) automatic: Arc<AutomaticBackups>,
-    /// Client of OM, wherever its leader runs.
     pub(crate) om_client: Arc<OmRouter>,
-    /// Client of SCM, wherever its leader runs.
     pub(crate) scm_client: Arc<dyn ScmService>,
 }
 
 impl LocalBackups {
-    /// Returns whether an operator has added an OM group, or has moved group 0 apart from SCM.
+    /// Returns whether an operator has added an OM group or pinned group 0 to specific nodes.
     pub(crate) fn are_groups_apart(&self) -> bool {
         self.om_client.known().iter().any(|it| !it.id.is_first() || !it.record.nodes.is_empty())
     }
 
-    /// Returns the bytes of a backup, or `None` if another node must be asked.
+    /// Streams a backup of a group. Returns `None` if the caller must ask another node.
     pub(crate) fn stream(
         &self,
         group: Group,
@@ -56,7 +56,7 @@ impl LocalBackups {
         let backups = self.clone();
         let begin = async move {
             match backups.catch_up(group, needs_leader).await {
-                // Another of several disks may have taken the lead meanwhile.
+                // A replica on another local disk may have become the leader in the meantime.
                 Ok(()) => backups.automatic.replicas.of(group).backup(speed).unwrap_or(pieces),
                 Err(failure) => Box::pin(stream::iter([Err(failure)])),
             }

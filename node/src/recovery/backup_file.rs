@@ -1,13 +1,13 @@
-//! The file that holds the backups of both OM and SCM (docs/formats/state.md).
+//! The file format that combines the backups of OM and SCM (docs/formats/state.md).
 //!
 //! ```text
 //!   OM's backup | SCM's backup | length of OM's u64 | version u32 | "FZBKBOTH"
 //! ```
 //!
-//! OM's backup is taken first, because its rows name containers of SCM. The trailer needs no
+//! OM's backup is taken first, because its rows refer to SCM's containers. The trailer needs no
 //! checksum: with a wrong length, neither part would verify.
 //!
-//! Not here: the format of the two parts (`consensus`), naming the file (its writers).
+//! Not here: the format of the two parts (`consensus`).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,17 +19,16 @@ use platform::disk::BlockFile;
 use crate::config::Group;
 
 const MAGIC: &[u8; 8] = b"FZBKBOTH";
-/// The version of the file.
 const FORMAT: u32 = 1;
 /// Length of the trailer in bytes.
 const TRAILER_BYTES: usize = 20;
 
-/// Returns the bytes that end a file whose first `om_bytes` bytes are OM's backup.
+/// Returns the 20-byte trailer of a file whose first `om_bytes` bytes are OM's backup.
 pub fn trailer(om_bytes: u64) -> Vec<u8> {
     [&om_bytes.to_le_bytes()[..], &FORMAT.to_le_bytes(), MAGIC].concat()
 }
 
-/// Returns the bytes of a file that hold the backup of a group. Without a trailer that is all of it.
+/// Returns the byte range of a group's backup, which is the entire file if it has no trailer.
 pub(crate) fn part(file: &dyn BlockFile, group: Group) -> anyhow::Result<Range<u64>> {
     let length = file.length()?;
     let end = length.saturating_sub(TRAILER_BYTES as u64);
@@ -45,8 +44,11 @@ pub(crate) fn part(file: &dyn BlockFile, group: Group) -> anyhow::Result<Range<u
     Ok(if group == Group::OM { 0..om_bytes } else { om_bytes..end })
 }
 
-/// Makes a new file durable, then reads the backup of each group back from the disk and checks it.
-/// Returns what the first one holds. Blocking.
+/// Syncs a new file, then reads each group's backup back from disk and verifies it. Returns a
+/// description of the first group's backup. Blocking.
+///
+/// # Errors
+/// If the sync fails, a backup does not verify, or `groups` is empty.
 pub fn sync_and_verify(file: &Arc<dyn BlockFile>, groups: &[Group]) -> anyhow::Result<BackupInfo> {
     file.sync_all().context("sync the backup")?;
     let verify = |group: &Group| {

@@ -1,15 +1,18 @@
-//! Makes backups of the metadata in `backup.dir`, one in each `backup.interval`.
+//! Writes a metadata backup to `backup.dir` once per `backup.interval`.
 //!
-//! The names of the files are the only record: each has the cluster, the node and the time. So the
-//! schedule survives restarts, and several nodes can share a directory. A node saves the OM group
-//! that it holds. Group 0 shares its file with SCM, and any other has its name in that of the file.
+//! The schedule has no state other than the file names, which contain the cluster, the node and the
+//! time. It therefore survives restarts, and several nodes can share a directory. A node backs up
+//! the OM group that it hosts. Group 0 shares a file with SCM. Any other group has its own file,
+//! whose name includes the group's.
 //!
 //! Invariants:
-//! * A file gets its name only after it was synced, read back and verified.
+//! * A file gets its final name only after it has been synced, read back and verified.
 //! * Older backups are deleted only after that, and only those of this node and cluster.
-//! * None is deleted while the metadata is unconfirmed, because the operator may still need it.
+//! * No backup is deleted between a recovery and `recover --confirm`, because the operator may
+//!   still need it.
 //!
-//! Not here: the file's format (`backup_file`), warnings (the admin API reads the worker's status).
+//! Not here: the file format (`backup_file`), and warnings, which the admin API derives from the
+//! worker's status.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,27 +38,26 @@ use super::backup::LocalBackups;
 use super::backup_file::{sync_and_verify, trailer};
 use crate::config::{Config, Group};
 
-/// The longest rest between two looks at the directory.
+/// Maximum interval between two checks of the directory.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
-/// The longest rest after a failure. Each attempt may read all metadata.
+/// Maximum delay before a retry. Each attempt may read all metadata.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The time in a file's name, in UTC.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-/// The end of a file's name.
 const SUFFIX: &str = ".backup";
 
 /// The backups of one node in a directory.
 #[derive(Clone)]
 struct BackupDir {
     path: PathBuf,
-    /// What the names of this node's backups begin with.
+    /// The file name prefix of this node's backups.
     prefix: String,
     /// The OM group that they hold.
     group: Group,
 }
 
 impl BackupDir {
-    /// Returns the same node's backups of an OM group. These must be those of group 0.
+    /// Returns the same node's backups of another OM group. `self` must be for group 0.
     fn of_group(&self, group: Group) -> Self {
         let name = group.added().map(|id| format!("{}-", id.name())).unwrap_or_default();
         Self { path: self.path.clone(), prefix: format!("{}{name}", self.prefix), group }
@@ -90,13 +92,12 @@ impl BackupDir {
         u64::try_from(time.as_millisecond()).ok().filter(|time_ms| time_text(*time_ms) == text)
     }
 
-    /// Returns the file that is being written. It always has the same name, so crashes leave at
-    /// most one.
+    /// Returns the path of the temporary file. The name is fixed, so crashes leave at most one.
     fn part(&self) -> PathBuf {
         self.path.join(format!(".{}part", self.prefix))
     }
 
-    /// Verifies and names the written file. Then deletes all but the `keep` newest backups.
+    /// Verifies the temporary file and renames it. Then deletes all but the `keep` newest backups.
     fn commit(
         &self,
         part: &Arc<dyn BlockFile>,
@@ -111,7 +112,7 @@ impl BackupDir {
         fs::current().sync_dir(&self.path).context("sync the directory")?;
         tracing::info!(file = %file.display(), "made a backup");
 
-        // Backups from a clock that was ahead do not count, or they would push the real ones out.
+        // Ignore backups dated in the future by a wrong clock, or they would displace current ones.
         let older = self.list()?.into_iter().filter(|other_ms| *other_ms <= time_ms);
         for old in older.skip(keep.max(1)).map(|other_ms| self.file(other_ms)) {
             fs::current().remove_file(&old).with_context(|| format!("delete {}", old.display()))?;
@@ -125,8 +126,8 @@ pub(crate) fn time_text(time_ms: UnixMs) -> String {
     time.unwrap_or(Timestamp::MAX).strftime(TIME_FORMAT).to_string()
 }
 
-/// The worker that makes the backups. Its backlog is the number of backups that are overdue. It
-/// has none on a node of a cluster that lacks a voter, which leaves the backups to other nodes.
+/// The worker that takes scheduled backups. Its backlog is the number of overdue backups. A node
+/// without the necessary replicas reports no backlog, and leaves the backups to other nodes.
 pub(crate) struct BackupSchedule {
     dir: BackupDir,
     interval: Duration,
@@ -158,7 +159,7 @@ impl BackupSchedule {
         let dir = self.dir.of_group(group);
         let times = task::spawn_blocking(move || dir.list()).await??;
 
-        // A backup with a date in the future must not put off the next one.
+        // A backup dated in the future must not postpone the next one.
         let now_ms = clock::now_ms();
         let newest_ms = times.into_iter().find(|time_ms| *time_ms <= now_ms);
         let interval_ms = self.interval.as_millis() as u64;
@@ -175,7 +176,8 @@ impl BackupSchedule {
             .back_up(backups, group, now_ms, if is_unconfirmed { usize::MAX } else { self.keep })
             .await;
         if written.is_err() {
-            // The file may have filled the disk. If it stays, the next attempt removes it.
+            // The partial file may have filled the disk. If this fails, the next attempt removes
+            // it.
             let part = self.dir.of_group(group).part();
             let _ = task::spawn_blocking(move || fs::current().remove_file(&part)).await;
         }
@@ -229,7 +231,7 @@ impl Worker for BackupSchedule {
         };
         let Some(group) = group else { return Ok(Progress::done(0)) };
 
-        // The first turn is empty. Its time lets the status see if the directory hangs.
+        // The first iteration does no I/O. Its timestamp lets `status` detect a hanging directory.
         if !std::mem::replace(&mut self.has_begun, true) {
             return Ok(Progress { done: 0, backlog: Some(0), has_more: true });
         }
@@ -245,7 +247,7 @@ pub(crate) async fn append_backup(
     group: Group,
     speed: ScanSpeed,
 ) -> anyhow::Result<u64> {
-    // A node that is cut off would replace its good backups by copies of one old state.
+    // Require a leader, or a partitioned node would replace its good backups with stale copies.
     let mut pieces = backups.stream(group, true, speed).context("this node has no such replica")?;
     let mut length = 0;
     while let Some(piece) = pieces.next().await {

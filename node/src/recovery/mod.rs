@@ -1,13 +1,13 @@
-//! Protects the metadata against loss and rollback, and recovers it.
+//! Protects the metadata against loss and rollback, and recovers it (docs/design/recovery.md).
 //!
 //! Code map:
-//! * `rollback`: notices metadata that has gone back in time, and then prevents deletions;
-//! * `automatic_backups`: the backups that follow the log on disks without a voter;
-//! * `backup`, [`backup_file`], `backup_schedule`: backups on request, their file, and their schedule;
+//! * `rollback`: detects metadata that was rolled back, and then blocks deletions. It defines
+//!   *stamp* and *era*, which the other modules use;
+//! * `automatic_backups`: continuous backups that follow the Raft log;
+//! * `backup`, [`backup_file`], `backup_schedule`: backups on request, their file format, and their
+//!   schedule;
 //! * `upgrade`: backs up an older store and raises its feature level;
 //! * `recover`: `ferrozone recover`.
-//!
-//! Not here: the reasons (docs/design/0048).
 
 pub(crate) mod automatic_backups;
 pub(crate) mod backup;

@@ -1,18 +1,52 @@
-//! Recovers the metadata of a stopped node from all that is left of it (docs/recovery.md).
+//! `ferrozone recover`: rebuilds a Raft group from whatever metadata survives (docs/recovery.md).
+//!
+//! Raft cannot continue once a majority of the voters is lost, and a group whose metadata was
+//! rolled back does not serve (`rollback`). Promoting an arbitrary survivor would be unsafe.
+//! Another disk may hold newer entries, missing voters may return and elect a second leader, and
+//! ids that were issued by the lost entries would be issued again.
+//!
+//! A recovery therefore runs on a stopped node, in these steps:
+//!
+//! 1. **Assess** (`sources`). Lock the node's disks, read every replica and backup on them and in
+//!    the files that the operator specified, and query the other nodes. Choose the source whose
+//!    history reaches furthest. Fail if histories have diverged, or if another node has a newer
+//!    voter, because the command should then run there.
+//! 2. **Report** (`report`). Compare that source with the *stamps*, the committed log positions
+//!    that each disk has recorded. A stamp beyond the source proves that entries are lost. The
+//!    operator must agree, and in a cluster must declare each unreachable metadata node lost.
+//! 3. **Fetch** (`execute`). If another node has a newer automatic backup, copy it and assess
+//!    again.
+//! 4. **Fence.** Start a new *era*, an epoch that issues only higher ids than all earlier ones, and
+//!    write its stamp to every reachable disk and node. Voters of the old era then cannot lead
+//!    there.
+//! 5. **Rebuild.** Create one voter of each group from the chosen source, and *quarantine* the
+//!    group's other metadata on this node by moving it to `replaced-*` directories. After the
+//!    restart, other nodes rejoin as learners.
+//!
+//! For example, node1, node2 and node3 have the voters, and the last two are destroyed:
 //!
 //! ```text
-//!  assess: disks, nodes, files --> report --> the operator agrees --> fence --> continue
+//! node1   voter              log ends at index 1480
+//! node4   automatic backup   ends at index 1495
+//! node5   stamp              index 1500 was committed
 //! ```
 //!
-//! One run recovers either SCM with OM's group 0, or one added OM group while the others serve.
+//! Run on node1, the command fetches node4's backup and reports that at least 5 entries are lost.
+//! It requires `--lost node2 --lost node3`, fences node4 and node5, and makes node1 the only voter.
+//!
+//! Lost entries may have revoked access keys or set object locks. So by default the store admits
+//! only the root user until `recover --open`, and keeps the data of lost writes until
+//! `recover --confirm`.
+//!
+//! One run recovers either SCM together with OM group 0, or one added OM group while the others
+//! keep serving.
 //!
 //! Invariants:
 //! * Nothing is written before [`Recovery::run`] or [`Recovery::fetch`].
-//! * Nothing is deleted. After a crash at any step, the next assessment finds all that this one used.
+//! * No source is deleted. After a crash at any step, the next assessment finds everything that
+//!   this one used.
 //!
-//! Code map: `sources` finds and reads, `report` describes, `execute` writes.
-//!
-//! Not here: choosing and applying entries (`consensus`), asking the operator (`cli`).
+//! Not here: choosing and applying log entries (`consensus`), prompting the operator (`cli`).
 
 mod execute;
 mod report;
@@ -35,52 +69,53 @@ use crate::config::{Config, Group};
 use crate::disks::stamps::recovered_apart;
 use crate::identity::NodeIdentity;
 
-/// A backup, a directory with metadata, or the name of a disk on another node.
+/// A source of metadata: a backup file, a directory, or the name of a disk on another node.
 #[derive(Clone)]
 pub struct RecoverySource {
-    /// What the operator has named.
+    /// The path or disk name as the operator specified it.
     pub path: PathBuf,
-    /// The open file, if it is one.
+    /// The open file, or `None` if the source is not a file.
     pub file: Option<Arc<dyn BlockFile>>,
 }
 
-/// What the operator asks for.
+/// The options of `ferrozone recover`.
 #[derive(Clone, Default)]
 pub struct RecoveryOptions {
-    /// Sources beside the node's disks.
+    /// Sources in addition to the node's disks (`--from` or `--only`).
     pub sources: Vec<RecoverySource>,
-    /// Whether only these are used, even if the disks have more.
+    /// Whether to recover from `sources` alone, even if the disks have newer metadata (`--only`).
     pub is_only: bool,
     /// The disks or nodes that the operator declares lost.
     pub lost: Vec<String>,
-    /// The OM group to recover. Otherwise the sources, the disks or the other nodes tell.
+    /// The OM group to recover. If `None`, it is inferred from the sources, the local disks or the
+    /// other nodes.
     pub om_group: Option<OmGroupId>,
 }
 
-/// The error of an assessment whose directories a server is using.
+/// The error returned when a running server holds the node's directories or its internal port.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is in use. Stop the server before you recover it; nothing was changed")]
 pub struct StoreInUse(String);
 
-/// What was found of one group.
+/// The sources found for one group, and the plan for recovering it.
 struct GroupAssessment {
     group: Group,
     survey: RecoveryPlanner,
     /// `None` if only another node has a source.
     plan: Option<RecoveryPlan>,
-    /// The backup on another node that reaches further: address, disk, end and time.
+    /// A newer backup on another node: its address, disk, last position and time.
     to_fetch: Option<(HostPort, String, Position, UnixMs)>,
     /// With `--only`, a backup on another node that is fetched for its encryption keys alone.
     with_keys: Option<(HostPort, String, Position, UnixMs)>,
-    /// The encryption keys in all that was read, whether or not it is recovered.
+    /// The encryption keys from all sources, including those that are not recovered.
     preserved: Vec<PreservedRow>,
     /// All positions that are known to have been committed.
     evidence: Vec<NamedPosition>,
-    /// Whether the group can elect a leader that has them all.
+    /// Whether the group can elect a leader that has every position in `evidence`.
     can_start: bool,
 }
 
-/// A recovery that was surveyed. It holds the locks of the node's directories.
+/// A recovery that has been assessed but not yet run. It holds the node's directory locks.
 pub struct Recovery {
     config: Config,
     identity: Arc<NodeIdentity>,
@@ -89,15 +124,16 @@ pub struct Recovery {
     remote: Option<Remote>,
     /// The OM group, and then SCM if that is group 0.
     groups: Vec<GroupAssessment>,
-    /// The disks or nodes that could know more.
+    /// The absent disks or nodes, which may have newer metadata.
     absent: BTreeSet<String>,
 }
 
 impl Recovery {
-    /// Reads all metadata on the node's disks and in the sources, and asks the other nodes.
+    /// Reads all metadata on the node's disks and in the sources, and queries the other nodes.
     ///
     /// # Errors
-    /// [`StoreInUse`], or why the store cannot be recovered here, with what to do.
+    /// [`StoreInUse`], or a message that explains why the store cannot be recovered here and what
+    /// to do.
     pub async fn assess(mut config: Config, options: RecoveryOptions) -> anyhow::Result<Self> {
         let identity = crate::cluster::join::prepare(&mut config, &Default::default()).await?;
         Self::assess_with(config, identity.into(), options, true).await
@@ -129,7 +165,7 @@ impl Recovery {
         }
 
         recovery.absent = recovery.find_absent();
-        // A cluster may have had members that this metadata does not know.
+        // Accept unknown names, because the cluster may have had members that this metadata lacks.
         let is_present = |name: &&String| match &recovery.remote {
             Some(remote) => remote.surveys.values().any(|it| it.node == **name),
             None => !recovery.absent.contains(*name),
@@ -172,7 +208,7 @@ impl Recovery {
         let backups = self.remote.iter().flat_map(|remote| remote.backups(group, &self.options));
         let backups: Vec<_> = backups.filter(|_| may_fetch).collect();
 
-        // What holds committed entries that the best plan lacks belongs to another history.
+        // A source with committed entries that the best plan lacks belongs to a diverged history.
         let is_ahead = |end: &Position| {
             plan.as_ref().is_none_or(|plan| {
                 !plan.contains(*end) && plan.end().era == end.era && plan.end().rank() < end.rank()
@@ -181,7 +217,7 @@ impl Recovery {
         let to_fetch =
             backups.iter().filter(|it| is_ahead(&it.2)).max_by_key(|it| it.2.rank()).cloned();
         if let Some(best) = plan.as_ref().filter(|_| to_fetch.is_none()) {
-            // A copy from before an earlier recovery may be named for its encryption keys.
+            // A copy that predates an earlier recovery may be specified for its encryption keys.
             let is_known =
                 |end| best.contains(end) || (self.options.is_only && best.supersedes(end));
             let local = plans.iter().filter(|other| !is_known(other.committed()));
@@ -238,7 +274,7 @@ impl Recovery {
         })
     }
 
-    /// Returns all stamps, each with its disk, mount record or node.
+    /// Returns all stamps, each with the name of the disk, mount record or node that has it.
     fn stamps(&self) -> Vec<(String, Stamp)> {
         let mount_record =
             self.local.mount_record.iter().filter(|mount_record| !mount_record.absent.is_empty());
@@ -296,8 +332,8 @@ impl Recovery {
             .collect()
     }
 
-    /// Refuses if a voter on another node has entries that this one lacks. OM decides, because SCM
-    /// makes up for what it loses.
+    /// Fails if a voter on another node has entries that this node lacks. OM is compared first,
+    /// because SCM can rebuild lost state from the datanodes.
     fn refuse_if_better_elsewhere(&self) -> anyhow::Result<()> {
         let Some(remote) = self.remote.as_ref().filter(|_| !self.options.is_only) else {
             return Ok(());
@@ -321,7 +357,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Returns whether the store needs a recovery, or the operator has asked for other metadata.
+    /// Returns whether the store cannot start without a recovery, or `--only` was specified.
     pub fn is_needed(&self) -> bool {
         let is_mixed = recovered_apart(&self.local.stamps, self.local.mount_record.as_ref())
             .is_some()
@@ -338,13 +374,13 @@ impl Recovery {
             .any(|assessment| assessment.to_fetch.is_some() || assessment.with_keys.is_some())
     }
 
-    /// Returns whether a stamp or a mount record proves entries beyond what is recovered.
+    /// Returns whether a stamp or another source proves that committed entries will be lost.
     pub fn proves_loss(&self) -> bool {
         self.groups.iter().any(|assessment| assessment.lost().is_some())
     }
 
     /// Returns the absent disks or nodes that the operator must still declare lost. On a single
-    /// server, agreeing to the report does that, unless a loss is proven.
+    /// server, accepting the report is enough unless a loss is proven.
     pub fn undeclared(&self) -> Vec<&str> {
         let needs_names = self.remote.is_some() || self.proves_loss();
         let absent =
@@ -360,10 +396,10 @@ impl GroupAssessment {
         fetched.or(self.plan.as_ref().map(RecoveryPlan::end)).unwrap_or_default()
     }
 
-    /// Returns the newest committed position that is not recovered, and what knows of it.
+    /// Returns the newest committed position that will be lost, and the name of its source.
     fn lost(&self) -> Option<&NamedPosition> {
         let is_lost = |(_, at): &&NamedPosition| match (&self.to_fetch, &self.plan) {
-            // The stamp of a recovery that never started names no change.
+            // The stamp of a recovery that never started does not stand for a change.
             _ if at.era.floor > 0 && at.leader == at.era.id => false,
             (None, Some(plan)) => plan.loses(*at),
             _ => at.rank() > self.end().rank(),
@@ -372,8 +408,8 @@ impl GroupAssessment {
     }
 }
 
-/// Lets the one of two disks that is left go on, unless a stamp proves that it lacks anything. Each
-/// of the two has every commit.
+/// Recovers a two-disk server from its remaining disk. This loses nothing, because every commit
+/// needed both disks. Fails if the disk is corrupt or a stamp proves that it is out of date.
 pub(crate) async fn continue_without_other_disk(
     config: &Config,
     identity: Arc<NodeIdentity>,

@@ -1,21 +1,50 @@
-//! Keeps the stamps of a node's disks, by which metadata that went back in time is noticed.
+//! Detects metadata that was rolled back, before it can cause data loss.
+//!
+//! Raft assumes that a disk never forgets what it has synced. Restoring a VM snapshot or an old
+//! copy of a directory breaks that assumption, and the result looks like a healthy group. For
+//! example:
 //!
 //! ```text
-//!  every two seconds: show each leader its stamps --> it has them: write newer ones
-//!                                                 --> otherwise: ask the other nodes
+//! 10:00   The metadata disk is snapshotted. OM has committed index 1000.
+//! 11:00   Clients have written more objects to the data disks. OM is at index 1500.
+//! 11:05   The metadata disk is reverted to the snapshot. OM restarts at index 1000.
 //! ```
 //!
-//! SCM and OM's group 0 share their eras, so they accept stamps only together. Every other OM group
-//! does that alone, and nothing waits for one that is down.
+//! OM now serves old versions and honors revoked access keys. Worse, no object refers to the
+//! blocks written after 10:00, so they would be deleted as garbage.
+//!
+//! # Stamps
+//!
+//! Every disk, including those without a replica, stores a *stamp*: a recently committed log
+//! position of each Raft group. In the example, the data disks have stamps near index 1500, which
+//! OM's log does not contain. Comparing indexes would not be enough, because a rolled-back group
+//! reuses its terms and indexes. A position therefore also includes a random id that each leader
+//! logs when it is elected.
+//!
+//! Every two seconds, the node runs a *round*:
+//!
+//! 1. It sends its stamps to the leader of each group.
+//! 2. If the leader's history contains them all, the leader *accepts* them and returns its newest
+//!    committed position, which the node writes to its disks.
+//! 3. Otherwise the group stops serving, and the node keeps its stamps. Whenever a round fails, the
+//!    node also collects the stamps of other nodes. A replica that lacks a known stamp does not
+//!    campaign, so an up-to-date voter wins the election if there is one.
+//!
+//! If there is none, the operator must restore the right disks or run `ferrozone recover`. A
+//! recovery starts a new *era*, an epoch of the group's history that is also part of each position.
+//! SCM and OM group 0 are recovered together, so stamps count as accepted only if both accept them.
+//! Each added OM group is checked independently, and one that is down does not block the others.
 //!
 //! Invariants:
-//! * A stamp names only committed entries, so a crash never leaves it ahead.
-//! * A position is replaced only when its group has accepted it. So putting the right disks back
-//!   ends an alarm.
-//! * A datanode obeys an order that removes or overwrites data only if SCM, group 0 and the
-//!   container's group have just accepted the stamps.
+//! * A stamp contains only committed positions, so a crash never causes a false alarm.
+//! * A position is overwritten only after its group has accepted it. The evidence is thus
+//!   preserved, and restoring the right disks clears the alarm.
+//! * A datanode executes a command that deletes or overwrites data only if SCM, group 0 and the
+//!   container's OM group have just accepted the stamps (`GuardedScm`).
 //!
-//! Not here: the file (`disks::inventory`), what replicas and leaders do about stamps
+//! A rollback goes undetected if it loses only entries that are newer than every surviving stamp.
+//!
+//! Not here: the stamp file (`disks::inventory`), how replicas and leaders react to stamps
 //! (`consensus`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,14 +82,15 @@ use crate::replicas::Replicas;
 const STAMP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a round waits for the leaders.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a datanode's orders and a shutdown wait for them, and how long their answer counts.
+/// How long datanode commands and a shutdown wait for the leaders, and how long an acceptance is
+/// valid for such commands.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a round or an order waits for an added group. A later answer counts for the next one.
+/// How long a round or a command waits for an added group. A late reply counts for the next one.
 const ADDED_GROUP_TIMEOUT: Duration = Duration::from_millis(250);
 /// The minimum time between two writes of the mount record.
 const MOUNT_RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a start waits for its first backups. Those of a new store take a moment.
+/// How long startup waits for the first automatic backups, which are quick for a new store.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Exchanges a node's stamps with the leaders.
@@ -71,22 +101,23 @@ pub(crate) struct RollbackGuard {
 }
 
 impl RollbackGuard {
-    /// Takes the first rounds of a single server or a sole voter, so that a new store is protected when it serves.
+    /// Runs the first rounds on a single server or a sole voter, so that a new store has stamps and
+    /// backups before it serves.
     pub(crate) async fn protect_new_store(self: &Arc<Self>) {
         let deadline = Instant::now() + START_TIMEOUT;
         while self.update_stamps(false).await.is_ok() && Instant::now() < deadline {
             if self.node.stamps.newest.lock().groups.is_empty() || self.backups.is_copying() {
                 sleep(POLL_INTERVAL).await;
             } else {
-                // The leader learns of the backups.
+                // One more round tells the leader about the backups.
                 let _ = self.update_stamps(false).await;
                 return;
             }
         }
     }
 
-    /// Shows the stamps to the leaders of a group and of those that share its eras. Fails unless
-    /// they accept them.
+    /// Sends the stamps to the leaders of a group and of those that share its eras. Fails unless
+    /// all of them accept.
     pub(crate) async fn show_stamps(&self, group: Group, limit: Duration) -> Result<(), Failure> {
         let (begun, stamps, groups) = (Instant::now(), &self.node.stamps, group.of_same_era());
         let disks = stamps.accepted.lock().disks;
@@ -119,8 +150,9 @@ impl RollbackGuard {
         Ok(())
     }
 
-    /// Returns whether an added group may have a replica here from before its leader's era. That is
-    /// retired only in the next round, and the stamps of other nodes must keep it from campaigning.
+    /// Returns whether an added group may have a local replica that predates its leader's era. That
+    /// replica is retired only in the next round. Until then, the stamps of other nodes must keep
+    /// it from campaigning.
     fn may_have_old_voter(&self, group: Group, verdict: &StampVerdict) -> bool {
         let is_old = |id: &u64| verdict.position.is_none() || *id < verdict.position.era.floor;
         group.added().is_some() && self.replicas.of(group).all().keys().any(is_old)
@@ -168,7 +200,7 @@ impl RollbackGuard {
         Ok(verdicts)
     }
 
-    /// Tells group 0 of the groups in the stamps that it has forgotten in a recovery.
+    /// Re-registers the OM groups that appear in the stamps but that group 0 lost in a recovery.
     async fn recall_groups(&self) -> Result<(), CallError> {
         let mut forgotten = self.node.stamps.added_groups();
         if !forgotten.is_empty() {
@@ -184,7 +216,7 @@ impl RollbackGuard {
         Ok(())
     }
 
-    /// Shows the stamps to added groups in the background. It waits a moment for those that have
+    /// Sends the stamps to added groups in the background. Waits briefly for the groups that
     /// accepted them last time.
     async fn show_to_added(self: &Arc<Self>, groups: BTreeSet<Group>) {
         let mut awaited = Vec::new();
@@ -196,9 +228,11 @@ impl RollbackGuard {
         let _ = timeout(ADDED_GROUP_TIMEOUT, join_all(awaited)).await;
     }
 
-    /// Returns the added groups that are founded. Any other may still begin anew.
+    /// Returns the added groups whose founding is complete. Any other may still restart with an
+    /// empty log.
     fn founded_groups(&self) -> BTreeSet<Group> {
-        // A replica of an abandoned founding would raise an alarm. It is quarantined in a moment.
+        // A replica of an abandoned founding attempt would raise a false alarm. It is about to be
+        // quarantined.
         let known = self.node.links.om.known().into_iter().filter(|it| {
             self.replicas.of(Group::Om(it.id)).all().keys().all(|id| *id >= it.record.first_raft_id)
         });
@@ -206,7 +240,8 @@ impl RollbackGuard {
         founded.map(|it| Group::Om(it.id)).chain(self.node.stamps.added_groups()).collect()
     }
 
-    /// Stops the deletion of the blocks that depend on a group, until an operator confirms it.
+    /// Suspends the deletion of blocks that depend on a group, until `ferrozone recover --confirm`.
+    /// `doubt` is the reason that the operator sees.
     pub(crate) async fn hold_deletion(&self, group: Group, doubt: String) -> Result<(), Failure> {
         let (om, hold) = (&self.node.links.om, HoldDeletion { doubt: doubt.clone() });
         call_om(&*om.group(group.added().unwrap_or_default()), hold.clone())
@@ -226,8 +261,9 @@ impl RollbackGuard {
         Ok(())
     }
 
-    /// Takes a round: shows the stamps, writes newer ones, and keeps the backups that the leaders
-    /// ask for. `is_final` is set at a shutdown. Fails unless SCM and group 0 accept the stamps.
+    /// Runs one round: checks the stamps with the leaders, writes newer ones, and applies the
+    /// leaders' backup assignments. `is_final` is set at shutdown. Fails unless SCM and group 0
+    /// accept the stamps.
     pub(crate) async fn update_stamps(self: &Arc<Self>, is_final: bool) -> Result<(), Failure> {
         let mut recorded = self.node.stamps.recorded.lock().await;
         let (limit, added) =
@@ -235,7 +271,7 @@ impl RollbackGuard {
         let (outcome, ()) =
             tokio::join!(self.show_stamps(Group::OM, limit), self.show_to_added(added.clone()));
 
-        // A new leader names no position at first.
+        // A newly elected leader returns no position at first.
         let accepted = self.node.stamps.accepted.lock().by_group.clone();
         let has_position =
             |it: &Group| accepted.get(it).is_some_and(|it| !it.verdict.position.is_none());
@@ -273,7 +309,7 @@ impl RollbackGuard {
     }
 
     pub(crate) async fn write_mount_record(&self, stamp: &Stamp) {
-        // It goes on counting for a group that is down.
+        // Keep the absent disks listed while a group has yet to accept the old record's stamp.
         let old = self.node.stamps.counted_mount_record.lock().clone();
         let absent = if old.stamp.groups.is_empty() { BTreeSet::new() } else { old.absent };
         let stamp = self.node.stamps.newest.lock().updated(&old.stamp).updated(stamp);
@@ -282,11 +318,11 @@ impl RollbackGuard {
         mount_record::write(&self.node.config, disks, absent, stamp).await;
     }
 
-    /// Updates these groups in the stamps of the working disks. Returns whether all have them.
+    /// Merges `stamp` into the stamp of each working disk. Returns whether all writes succeeded.
     pub(crate) async fn write_stamps(self: &Arc<Self>, stamp: &Stamp) -> bool {
         let write = |disk: Arc<Disk>| {
             let (guard, stamp) = (self.clone(), stamp.clone());
-            // It goes on if the caller does not wait.
+            // The write continues even if the caller times out.
             task::spawn(async move {
                 let Ok(mut written) = disk.stamp.clone().try_lock_owned() else { return false };
                 let old = written.clone().unwrap_or_default();
@@ -304,7 +340,7 @@ impl RollbackGuard {
                 }
                 match on_disk(write).await {
                     Ok(stamp) => guard.node.stamps.record(&disk.path.display().to_string(), &stamp),
-                    // The watch over the disk decides whether it has failed.
+                    // `supervisor::watch` decides whether the disk has failed.
                     Err(error) => {
                         tracing::debug!(disk = %disk.name(), %error, "its stamp was not written");
                         return false;
@@ -317,8 +353,8 @@ impl RollbackGuard {
         outcomes.into_iter().all(|outcome| outcome.unwrap_or(false))
     }
 
-    /// Has the unsealed containers of a disk compared with the metadata, if the disk may be a snapshot
-    /// or a copy of a running one. Its datanode must be open.
+    /// Asks OM to reconcile a disk's unsealed containers with the metadata, if the disk may be a
+    /// snapshot or a copy taken while it was in use. Its datanode must be open.
     pub(crate) async fn reconcile_if_old(self: Arc<Self>, disk: Arc<Disk>) {
         let Some(datanode) = disk.datanode().filter(|_| disk.may_be_old) else { return };
         let unsealed = datanode.report().1.into_iter().filter(|replica| !replica.is_sealed);
@@ -337,7 +373,7 @@ impl RollbackGuard {
     }
 }
 
-/// The worker that takes the rounds.
+/// The worker that runs the rounds.
 pub(crate) struct StampWorker;
 
 impl Worker for StampWorker {
@@ -350,13 +386,13 @@ impl Worker for StampWorker {
 
     async fn turn(&mut self, guard: &Arc<RollbackGuard>) -> Result<Progress, Failure> {
         guard.node.wait_until_started().await;
-        // Status reports a group without a leader, or one that has stopped.
+        // `status` already reports a group that has no leader or has stopped.
         let is_accepted = guard.update_stamps(false).await.is_ok();
         let is_own_and_down =
             |it| !guard.replicas.of(it).is_empty() && guard.node.stamps.acceptance(it).is_none();
         match guard.node.links.nodes.clone() {
             Some(nodes) if !is_accepted => guard.node.stamps.learn(&nodes.survey().await),
-            // The nodes of that group may be silent, which must not delay the next round.
+            // That group's nodes may be unreachable, which must not delay the next round.
             Some(nodes) if guard.founded_groups().into_iter().any(is_own_and_down) => {
                 let own = guard.clone();
                 guard.node.spawn(async move { own.node.stamps.learn(&nodes.survey().await) });
@@ -367,8 +403,8 @@ impl Worker for StampWorker {
     }
 }
 
-/// A datanode's client of SCM. It drops the orders that remove or overwrite data, unless SCM, group
-/// 0 and the container's group have just accepted the node's stamps. SCM repeats them.
+/// A datanode's SCM client, which filters out commands that delete or overwrite data unless SCM,
+/// group 0 and the container's group have just accepted the node's stamps. SCM resends them.
 pub(crate) struct GuardedScm {
     pub(crate) scm: Arc<dyn ScmService>,
     pub(crate) guard: Weak<RollbackGuard>,
@@ -376,20 +412,20 @@ pub(crate) struct GuardedScm {
 }
 
 impl GuardedScm {
-    /// Returns the OM group that must agree to an order, or `None` if the order changes no data.
+    /// Returns the OM group whose acceptance a command needs, or `None` if the command is harmless.
     fn group_to_ask(&self, order: &DatanodeCommand) -> Option<Group> {
         use DatanodeAction::{BuildShard, CheckBlocks, Close, CopyReplica, ReadBack};
         let has_replica = || Some(self.disk.upgrade()?.datanode()?.has_replica(order.container));
         match order.action {
             Close | CheckBlocks(_) | ReadBack { .. } => None,
-            // A further copy loses nothing, so the data of a group that is down stays protected.
+            // A new copy overwrites nothing, so repair continues while an added group is down.
             CopyReplica { .. } | BuildShard(_) if has_replica() == Some(false) => Some(Group::OM),
             _ => Some(Group::Om(order.container.group())),
         }
     }
 
-    /// Returns those of the groups that have just accepted the stamps. There are none unless SCM
-    /// and group 0 have too.
+    /// Returns the subset of `groups` that has just accepted the stamps. It is empty unless SCM and
+    /// group 0 have accepted them too.
     async fn accepting(&self, mut groups: BTreeSet<Group>) -> BTreeSet<Group> {
         let Some(guard) = self.guard.upgrade().filter(|_| !groups.is_empty()) else {
             return BTreeSet::new();
@@ -398,7 +434,7 @@ impl GuardedScm {
         let is_recent =
             |group| Some(guard.node.stamps.acceptance(group)?.begun + SHORT_TIMEOUT > now);
 
-        // Only the rounds ask an added group that is down.
+        // An added group that is down is retried only by the periodic rounds.
         let added = groups.iter().copied().filter(|group| group.added().is_some());
         let to_ask = added.filter(|group| is_recent(*group) == Some(false)).collect();
         let first = async {

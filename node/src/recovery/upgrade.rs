@@ -1,14 +1,16 @@
-//! Upgrades a store from before the first release, when its nodes start.
+//! Upgrades a store from a pre-release version at startup.
 //!
-//! This program does not keep to the formats of those versions, so there is no time in which nodes
-//! could go back, and `admin upgrade finalize` has nothing to do. A backup is the way back.
+//! This version does not keep writing the pre-release formats, so there is no window in which nodes
+//! could be downgraded, and `admin upgrade finalize` is not involved. The only way to roll back is
+//! the backup that this module takes first.
 //!
 //! Invariants:
-//! * A node raises a group's level only after it has verified a backup of that group.
-//! * OM group 0 is raised last, and no gateway serves before that. Its voters also back up and
+//! * A node raises a group's feature level only after it has verified a backup of that group.
+//! * OM group 0 is raised last, and no gateway serves before that. Group 0's nodes also back up and
 //!   raise the other OM groups.
 //!
-//! Not here: refusing older nodes (`cluster::network`), later upgrades (docs/design/0041).
+//! Not here: rejecting older nodes (`cluster::network`), later upgrades
+//! (docs/design/consensus.md#feature-levels).
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,19 +27,17 @@ use super::backup_file::sync_and_verify;
 use super::backup_schedule::{append_backup, time_text};
 use crate::config::{BEFORE_UPGRADE, Config, Group};
 
-/// The lowest level at which this program serves.
+/// The lowest feature level at which this version serves.
 const LEVEL: FeatureLevel = FeatureLevel::V0_5;
-/// Time between two looks at the levels.
+/// How often the feature levels are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The rest after a failure. Each attempt may read all metadata.
+/// Delay before a retry. Each attempt may read all metadata.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// This node's part in the upgrade.
 pub(crate) struct Upgrade {
     backups: LocalBackups,
     /// The groups of which this node may hold a replica, in the order of their backups.
     groups: Vec<Group>,
-    /// Where the backups go.
     dir: PathBuf,
     node: String,
 }
@@ -51,7 +51,7 @@ impl Upgrade {
     }
 
     /// Returns when all groups have the new level. A recovery raises only the recovered group, so
-    /// further OM groups can be behind although group 0 is not.
+    /// secondary OM groups can be behind although group 0 is not.
     pub(crate) async fn run_for_all_groups(self) {
         self.run().await;
         if !self.groups.contains(&Group::OM) {
@@ -63,7 +63,7 @@ impl Upgrade {
         }
     }
 
-    /// Raises each further OM group that is behind. One that fails does not stop the others.
+    /// Raises each added OM group that is behind. A failure in one does not stop the others.
     async fn raise_further_groups(&self) -> anyhow::Result<()> {
         let known = self.backups.om_client.refresh().await?;
         let raise = async |id| {
@@ -107,7 +107,8 @@ impl Upgrade {
         }
     }
 
-    /// Backs up the groups of this node, and raises those whose turn it is.
+    /// Backs up this node's groups, then raises SCM. Raises the OM groups once SCM has the new
+    /// level.
     async fn advance(&self, is_backed_up: &mut bool) -> anyhow::Result<()> {
         let known = self.backups.om_client.refresh().await?;
         let held = |group: &&Group| self.backups.stream(**group, true, ScanSpeed::Full).is_some();
@@ -139,8 +140,9 @@ impl Upgrade {
         Ok(())
     }
 
-    /// Writes a backup of each group that still has the old level afterwards. If it has not,
-    /// another node has made one, and older programs could not read this one.
+    /// Backs up each group, and keeps the file only if the group still has the old level
+    /// afterwards. Otherwise another node has already taken a backup, and older versions could not
+    /// read this one.
     async fn back_up(&self, groups: &[Group]) -> anyhow::Result<()> {
         let time = time_text(clock::now_ms());
         let mut named = Vec::new();

@@ -1,13 +1,14 @@
-//! The replicas of OM or SCM in one process: how they reach one another, and how calls reach the
-//! one that leads.
+//! Routes calls and Raft messages to the replicas of one group within a process.
 //!
-//! Each replica runs in a bulkhead. A replica whose bulkhead has stopped sends nothing, receives
-//! nothing and gets no calls. Calls that wait for it end with `Unknown`, and so do those that wait
-//! for a leader whose disk hangs, once another one is elected.
+//! A node with several disks can host several replicas of a group. They exchange Raft messages in
+//! memory, and other nodes see them as a single service and a single peer address.
 //!
-//! In a cluster, the other nodes see all of them as one service and one peer.
+//! A hanging disk must not block the callers, so each replica runs in a bulkhead, a dedicated set
+//! of threads. Once its bulkhead has stopped, a replica sends and receives nothing, and its pending
+//! calls fail with `Unknown` (they may have taken effect). Calls that wait for a leader on a
+//! hanging disk fail the same way when another leader is elected.
 //!
-//! Not here: which replicas there should be (`voters`).
+//! Not here: deciding where replicas belong (`voters`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,16 +41,16 @@ use crate::config::Group;
 use crate::disks::disk::{CLOSE_TIMEOUT, Disk};
 use crate::identity::NodeIdentity;
 
-/// How long a replica that has handed over its leadership gets to say so. It waits until it hears of
-/// the new leader, and its disk may hang meanwhile.
+/// How long to wait for a replica's reply after it has transferred its leadership. It replies only
+/// after it hears from the new leader, and its disk may hang in the meantime.
 const TRANSFER_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a replica or a leader may take for a call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a replica has stopped whose directory lacks its identity.
+/// The stop reason of a replica whose directory has no identity file.
 pub(crate) const INCOMPLETE: &str = "its directory is incomplete";
-/// Why a replica of an earlier era has stopped.
+/// The stop reason of a replica that predates the last recovery.
 pub(crate) const RETIRED: &str = "it is from before the last recovery";
 
 /// How a call depends on the leader.
@@ -85,26 +86,26 @@ struct OpenReplica {
     leadership: watch::Receiver<Leadership>,
 }
 
-/// All replicas of one group.
+/// The local replicas of one group, including learners and stopped replicas.
 pub(crate) struct Voters {
     pub(crate) group: Group,
     /// The network to the other nodes of a cluster.
     pub(crate) peers: Option<Arc<HttpPeers>>,
-    /// Knows where they are.
+    /// Resolves the addresses of other nodes.
     identity: Option<Arc<NodeIdentity>>,
     /// By raft id.
     replicas: RwLock<BTreeMap<u64, Arc<Replica>>>,
     leader: watch::Sender<Option<Arc<Replica>>>,
-    /// Whether SCM is asked for leases. Before the start has waited for the datanodes, it would open
-    /// containers on only some of them.
+    /// Whether lease requests are passed to SCM. They wait until startup has waited for the
+    /// datanodes, or SCM would open containers on only some of them.
     pub(crate) grants_leases: watch::Sender<bool>,
-    /// The lowest raft id of the replicas that serve. It is the maximum until an added group is known
-    /// to be founded.
+    /// The lowest raft id that may serve requests. It is `u64::MAX` for an added group until the
+    /// group is known to be founded.
     pub(crate) serves_from: AtomicU64,
-    /// The raft id and the level with which group 0 has let this process found the group.
+    /// The raft id and feature level with which group 0 has permitted this node to found the group.
     pub(crate) permit: Mutex<Option<(u64, FeatureLevel)>>,
-    /// Where the leader was last seen. Callers would not find a group that has left all the nodes
-    /// that they know.
+    /// The leader's last known address. Without this hint, callers could not find a group that has
+    /// moved off all the nodes that they know.
     leader_hint: Mutex<Option<HostPort>>,
 }
 
@@ -136,7 +137,7 @@ impl Replica {
         self.open.get().filter(|_| !self.bulkhead.is_stopped())
     }
 
-    /// Has this replica's threads read its snapshot, so that damage there stops no other.
+    /// Reads the snapshot on this replica's threads, so that a disk fault affects no other replica.
     fn isolate(&self, snapshot: SnapshotStream) -> SnapshotStream {
         self.bulkhead.clone().run_stream(snapshot, self.stopped())
     }
@@ -145,7 +146,7 @@ impl Replica {
         Failure::new(Status::Retry, format!("the replica on {} has stopped", self.member.node))
     }
 
-    /// Shuts it down in order, as far as its disk allows.
+    /// Shuts the replica down cleanly, or times out if its disk hangs.
     pub(crate) async fn close(self: &Arc<Self>) {
         let service = self.open.get().map(|open| open.service.clone());
         let shutdown = async move {
@@ -185,7 +186,6 @@ impl Voters {
         })
     }
 
-    /// Returns all replicas, by raft id.
     pub(crate) fn all(&self) -> BTreeMap<u64, Arc<Replica>> {
         self.replicas.read().clone()
     }
@@ -226,7 +226,7 @@ impl Voters {
         Arc::new(ReplicaTransport { voters: Arc::downgrade(self), from: raft_id })
     }
 
-    /// Lets an opened replica take part, until it stops.
+    /// Starts routing to an opened replica, and tracks its leadership until it stops.
     pub(crate) fn serve(self: Arc<Self>, replica: Arc<Replica>, service: Service) {
         let (endpoint, mut leadership) = match &service {
             Service::Om(om) => (om.peer_endpoint(), om.leadership()),
@@ -254,7 +254,8 @@ impl Voters {
         });
     }
 
-    /// Publishes which replica leads. One whose disk hangs may believe so still, in an older term.
+    /// Publishes the local leader with the highest term. A replica on a hanging disk may still
+    /// consider itself the leader of an older term.
     fn find_leader(&self) {
         self.leader.send_if_modified(|known| {
             let term_of = |replica: &Arc<Replica>| {
@@ -295,8 +296,8 @@ impl Voters {
         let _ = self.leader.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Returns the leader's replica, or any that runs if `or_any`. A node's only replica answers for
-    /// itself.
+    /// Returns the local leader, or else any running replica if `or_any` is set. The replica in a
+    /// node's only directory is returned even if it is a follower.
     fn choose(&self, or_any: bool) -> Option<(Arc<Replica>, Service)> {
         let fits = |at: &&Arc<Replica>| (or_any || at.bulkhead.is_inline()) && at.is_running();
         let any = || self.replicas.read().values().find(fits).cloned();
@@ -340,7 +341,8 @@ impl Voters {
         })
     }
 
-    /// Runs a call in a replica's bulkhead. Abandons it if another replica here leads.
+    /// Runs a call in a replica's bulkhead. Fails with `Unknown` if the replica stops or the local
+    /// leader changes.
     async fn isolate_call<T: Send + 'static>(
         &self,
         kind: CallKind,
@@ -367,13 +369,13 @@ impl Voters {
             .ok_or_else(|| Failure::new(Status::Unknown, format!("{name} has changed its leader")))
     }
 
-    /// Shuts all replicas down.
     pub(crate) async fn close(&self) {
         join_all(self.all().values().map(Replica::close)).await;
     }
 }
 
-/// Has a replica that was removed name a remaining member, because it hears of no leader any more.
+/// Adds a remaining member as the leader hint to the `NotLeader` error of a removed replica, which
+/// no longer hears from any leader.
 fn with_hint(mut error: CallError, om: &meta::Om) -> CallError {
     if let CallError::Failed(Failure { status: Status::NotLeader, leader: hint @ None, .. }) =
         &mut error
@@ -386,8 +388,9 @@ fn with_hint(mut error: CallError, om: &meta::Om) -> CallError {
     error
 }
 
-/// Returns whether the replica with this raft id answers a call before its group is founded. If its
-/// attempt was abandoned, it would otherwise say that the group has no buckets and no blocks.
+/// Returns whether a replica may handle this call before its group is founded. Other calls are
+/// rejected, because a replica of an abandoned attempt would report that the group has no buckets
+/// and no blocks.
 fn is_for_founding(request: &OmRequest, raft_id: u64) -> bool {
     match request {
         OmRequest::MembershipChange(MembershipChange::AddLearner(new)) => {
@@ -421,7 +424,7 @@ impl OmService for Voters {
             return Err(Failure::new(Status::Retry, message).into());
         }
 
-        // No other replica here could answer while an inline one hangs.
+        // An inline replica is the only local one, so there is no other to fail over to.
         if replica.bulkhead.is_inline() {
             return om.handle(request).await.map_err(|error| with_hint(error, &om));
         }
@@ -510,7 +513,7 @@ impl PeerTransport for ReplicaTransport {
         if let Some(peers) = voters.peers_for(to, &sender.member) {
             peers.send(group, to, lane, batch);
         } else if let Ok((_, endpoint)) = voters.endpoint(Some(to.raft_id)) {
-            // The endpoint only queues the batch. Raft sends again what it refuses.
+            // The endpoint only queues the batch. If it is dropped, Raft retransmits.
             drop(endpoint.receive(batch).now_or_never());
         }
     }

@@ -1,9 +1,9 @@
-//! Opens and closes the replicas of OM and SCM on a node's disks.
+//! Opens and closes the OM and SCM replicas on a node's disks.
 //!
-//! Code map: `group` routes calls and Raft messages to the replicas of one group. `quorum` tells
-//! whether a lone node can elect a leader.
+//! Code map: `group` routes calls and Raft messages to the local replicas of one group. `quorum`
+//! checks whether a node without peers can elect a leader.
 //!
-//! Not here: which replicas there should be (`voters`).
+//! Not here: deciding where replicas belong (`voters`).
 
 pub(crate) mod group;
 mod quorum;
@@ -45,7 +45,7 @@ pub(crate) struct Replicas {
     clock: SharedClock,
     /// The backups from which sole voters rebuild their state, by group.
     pub(crate) for_rebuild: Mutex<BTreeMap<Group, FoundBackup>>,
-    /// Carries the errors that end the start. The receiver is dropped when the start is complete.
+    /// Carries errors that abort startup. The receiver is dropped when startup is complete.
     pub(crate) refusals:
         (mpsc::Sender<anyhow::Error>, Mutex<Option<mpsc::Receiver<anyhow::Error>>>),
 }
@@ -62,7 +62,6 @@ impl Replicas {
         })
     }
 
-    /// Returns the replicas of a group.
     pub(crate) fn of(&self, group: Group) -> &Arc<Voters> {
         &self.groups[&group]
     }
@@ -78,8 +77,8 @@ impl Replicas {
         timeout(CALL_TIMEOUT, leader_info(&links.om, &*links.scm, group)).await.ok()?
     }
 
-    /// Opens the replicas in a node's only directory, one after the other. An error ends the start,
-    /// unless the replica is corrupt and can be replaced from its peers.
+    /// Opens the replicas in a node's only directory sequentially. An error aborts startup, unless
+    /// the replica is corrupt and either has peers or belongs to an added group.
     pub(crate) async fn open_inline(
         self: &Arc<Self>,
         disk: &Arc<Disk>,
@@ -120,7 +119,8 @@ impl Replicas {
         Ok(())
     }
 
-    /// Opens the replicas of a disk in the background, except those of groups that are founded anew.
+    /// Opens the replicas found on a disk in the background, except those of the groups in
+    /// `to_found`.
     pub(crate) fn start_found(
         self: &Arc<Self>,
         disk: &Arc<Disk>,
@@ -144,11 +144,12 @@ impl Replicas {
         replicas.filter(|replica| Arc::ptr_eq(&replica.disk, disk)).collect()
     }
 
-    /// Returns whether a replica that was found may run. Otherwise it is added as one that has stopped.
+    /// Returns whether a replica found on disk may run. If not, registers it as stopped.
     fn may_open(&self, disk: &Arc<Disk>, found: &FoundReplica) -> anyhow::Result<bool> {
         let applied = found.summary.map(|it| it.applied).filter(|applied| applied.index > 0);
         let why = match applied {
-            // What is left of a replica must not begin anew, because it has forgotten its votes.
+            // An incomplete replica has forgotten its votes, so it must not restart under the same
+            // id.
             _ if !found.is_complete => INCOMPLETE,
             Some(applied)
                 if applied.position.era.floor < self.node.stamps.era_floor(found.group) =>
@@ -166,7 +167,8 @@ impl Replicas {
 
     /// Returns the identity of the replica whose directory has this number.
     fn member(&self, disk: &Disk, number: u64, found: Option<&FoundReplica>) -> Member {
-        // A node with one directory may have got an id for it since.
+        // Prefer the stored incarnation: a node's only directory may have been given a disk id
+        // since.
         let member = disk.member(number, self.node.config.advertise.clone());
         let recorded = found.and_then(|found| found.summary?.incarnation).filter(|_| number > 1);
         Member { incarnation: recorded.unwrap_or(member.incarnation), ..member }
@@ -184,7 +186,7 @@ impl Replicas {
         let (group, replicas) = (voters.group, self.clone());
         task::spawn(async move {
             let Err((replica, error)) = opening.await else { return };
-            // If the disk is not at fault, its voter must not be replaced.
+            // A version mismatch is not a disk failure, so it must not get the voter replaced.
             let why = format!("{error:#}");
             if !open_error(&error).is_some_and(needs_other_program) {
                 replicas.give_up(group, &replica, &error);
@@ -240,8 +242,8 @@ impl Replicas {
         })
     }
 
-    /// Returns the settings of a replica. It waits to be added to its group, unless it has the raft
-    /// id 1 or a permit to found an OM group.
+    /// Returns the settings of a replica. The replica waits to be added to its group, unless it has
+    /// raft id 1 in SCM or group 0, or has a permit to found an added OM group.
     fn replica_config(&self, voters: &Arc<Voters>, member: &Member) -> ReplicaConfig {
         let config = &self.node.config;
         let mut replica = role_config::replica_config(config);
@@ -252,7 +254,8 @@ impl Replicas {
         match voters.permit.lock().take_if(|(raft_id, _)| *raft_id == member.raft_id) {
             Some((_, level)) => replica.first_level = level,
             None if voters.group.added().is_some() => {
-                // A founder that was killed before it logged its level must not get ahead of the store.
+                // A founder that was killed before it logged its feature level must not end up with
+                // a higher level than the store.
                 (replica.join, replica.first_level) = (true, FeatureLevel::V0_5);
             }
             None => replica.join = member.raft_id != 1,
@@ -334,7 +337,7 @@ fn open_error(error: &anyhow::Error) -> Option<&OpenError> {
     }
 }
 
-/// Returns whether the format of a replica is too new or too old for this program.
+/// Returns whether a replica's format is too new or too old for this version.
 fn needs_other_program(cause: &OpenError) -> bool {
     matches!(cause, OpenError::Format { found, known, .. } if found > known)
         || matches!(cause, OpenError::TooOld { .. })

@@ -1,7 +1,7 @@
-//! Tells whether the groups of a lone node can elect a leader.
+//! Checks whether a node without peers has enough working replicas to elect a leader.
 //!
-//! A node of a larger cluster waits for its peers indefinitely. A node that is alone has nobody to wait
-//! for, so it ends its start with advice.
+//! A node with peers waits for them indefinitely. For a node without peers, waiting cannot help, so
+//! startup fails with a message that tells the operator what to do.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,8 +19,8 @@ use crate::disks::disk::POLL_INTERVAL;
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Replicas {
-    /// Waits until a group of a lone node has a leader, or turns out to have members on other nodes.
-    /// Fails if it cannot have one.
+    /// Waits until a group has a local leader, or turns out to have members on other nodes. Fails
+    /// if it cannot elect one, because too few voters are left or the metadata was rolled back.
     pub(crate) async fn wait_for_leader(&self, voters: &Voters) -> anyhow::Result<()> {
         let mut deadline = Instant::now() + ELECTION_TIMEOUT;
         while timeout(5 * POLL_INTERVAL, voters.wait_for_leader()).await.is_err() {
@@ -124,8 +124,8 @@ impl Replicas {
         )
     }
 
-    /// Restarts the process if a group has lost its majority, because only a start tries the disks
-    /// again.
+    /// Restarts the process if a group on a node without peers has lost its quorum, because only
+    /// startup retries all disks.
     pub(crate) async fn restart_without_majority(&self, voters: &Voters) {
         if self.node.has_started.load(Ordering::Relaxed)
             && self.node.identity.is_alone()

@@ -1,16 +1,17 @@
-//! Tells the targets of alerts when a problem of `status` begins or ends.
+//! Notifies the alert targets when a problem reported by `status` starts or ends.
 //!
-//! The node on which OM leads does it, and records in OM what each target was told. So a new leader
-//! repeats nothing. Every meta node keeps the targets in a file. While it reaches no leader it
-//! sends what it sees itself, and records that later.
+//! The node with OM's leader sends the alerts, and records in OM what each target was told, so that
+//! a new leader does not repeat them. But the loss of OM's quorum must be reported too. Every node
+//! with the OM role therefore caches the targets in a file. While it cannot reach a leader, it
+//! sends alerts for the problems that it sees itself, and records them later.
 //!
 //! Invariants:
-//! * A message is recorded only after its target has accepted it.
-//! * A problem that was seen is sent even if it ends while the target is down, unless this process
-//!   ends first.
-//! * No end is announced while a service that could show the problem does not answer.
+//! * An alert is recorded as sent only after its target has accepted it.
+//! * An alert that is due is sent even if the problem ends while the target is down, unless this
+//!   process exits first.
+//! * A problem is not reported as resolved while a service that could show it is unresponsive.
 //!
-//! Not here: finding problems (`admin`), the formats (`delivery`).
+//! Not here: finding problems (`admin`), the message formats (`delivery`).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -36,9 +37,10 @@ use super::Supervisor;
 use crate::config::{Config, Group};
 use crate::files::{ALERTS_NAME, read_json, write_json};
 
-/// The time between two looks, and the time that OM gets to answer.
+/// The interval between checks, and the timeout of calls to OM.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// A problem must be there, or gone, for this long. An election or a restart is no news.
+/// How long a problem must be present, or absent, before an alert is sent. This keeps elections and
+/// restarts from causing alerts.
 const SETTLE_TIME: Duration = Duration::from_secs(14);
 /// The time between two messages about a failed start, in milliseconds.
 const REFUSAL_PAUSE_MS: u64 = 3_600_000;
@@ -51,13 +53,12 @@ const DETAIL_BYTES_MAX: usize = 640;
 /// Changes of [`AlertState::announced`].
 type ReportedProblems = BTreeMap<String, Option<String>>;
 
-/// The worker that sends alerts.
 pub(crate) struct Alerts {
     om: Arc<OmRouter>,
     admin: Arc<AdminContext>,
-    /// What the titles call this node.
+    /// This node's name in alert titles.
     source: String,
-    /// What was sent and is not in OM yet.
+    /// Alerts that were sent but are not yet recorded in OM.
     unrecorded: ReportedProblems,
     tracker: ProblemTracker,
 }
@@ -67,13 +68,13 @@ pub(crate) struct Alerts {
 struct ProblemTracker {
     /// Since when each problem differs from what was announced.
     changing: BTreeMap<String, Instant>,
-    /// What is due: the beginning of a problem, or with `None` its end.
+    /// The alerts to send: a problem that has started, or `None` for one that has ended.
     due: BTreeMap<String, Option<Problem>>,
 }
 
-/// Returns what stays the same while a problem lasts. Its text has numbers that change.
+/// Returns a stable key for a problem. Its text is unsuitable, because it has changing numbers.
 fn identity(problem: &Problem) -> String {
-    // A disk that gets worse has not ended its problem.
+    // A datanode that goes from stale to dead still has the same problem.
     let code = match problem.code {
         ProblemCode::DatanodeStale | ProblemCode::DatanodeDead | ProblemCode::DatanodeUnknown => {
             ProblemCode::DatanodeSilent
@@ -92,7 +93,7 @@ fn subject_of(key: &str) -> Option<&str> {
     key.splitn(4, ' ').nth(3)
 }
 
-/// Returns one line of at most `max` bytes. Users choose the names in it.
+/// Truncates text to one line of at most `max` bytes. It may contain user-chosen names.
 fn clip(text: &str, max: usize) -> String {
     let end = (0..=max.min(text.len())).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
     text[..end].replace(char::is_control, " ")
@@ -178,7 +179,7 @@ fn paragraph(problem: &Problem, what: &str) -> String {
     text + "\n"
 }
 
-/// Returns whether status cannot see the problem with this key while `cause` lasts.
+/// Returns whether `cause` prevents `status` from observing the problem with this key.
 fn hides(cause: &Problem, key: &str) -> bool {
     let is_added = |name: &str| (1..OmGroupId::COUNT_MAX).any(|id| OmGroupId(id).name() == name);
     if cause.code != ProblemCode::ServiceSilent || !is_added(&cause.subject) {
@@ -205,15 +206,16 @@ fn is_outage(problem: &Problem) -> bool {
         || matches!(problem.code, DatanodeSilent | DatanodeStale | DatanodeDead | DatanodeUnknown)
 }
 
-/// Returns the state as OM last gave it, also before a restart.
+/// Returns the alert state last fetched from OM. The cache survives restarts.
 async fn cached(supervisor: &Supervisor) -> AlertState {
     let value = supervisor.node.files.get(ALERTS_NAME).await;
     value.and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
 }
 
-/// Tells the targets that any readable disk names why the server does not start. It tries once,
-/// because the process ends. A supervisor may start it again and again, so it tells them once an
-/// hour.
+/// Sends an alert that the server failed to start, to the targets cached on any readable disk.
+///
+/// Delivery is attempted once, because the process is about to exit. A service manager may restart
+/// it in a loop, so at most one alert is sent per hour.
 pub async fn report_refused_start(config: &Config, error: &anyhow::Error) {
     let read = |dir: &PathBuf| {
         let (file, sent) = (dir.join(ALERTS_NAME), dir.join(ALERTS_NAME).with_extension("sent"));

@@ -1,4 +1,5 @@
-//! Watches the machine, its disks and its links for a moment, when an operator asks why it is slow.
+//! Samples the load on the machine, its disks and its network links, to diagnose slowness on
+//! request.
 
 use futures_util::future::{join, join_all};
 use platform::usage::Usage;
@@ -24,7 +25,7 @@ impl Supervisor {
         let probes = Vec::from_iter(peers.iter().map(|peer| self.round_trip_ms(peer)));
         let ((), round_trips) = join(sample, join_all(probes)).await;
 
-        // The system's figure comes first, because it covers the metadata and other programs.
+        // Prefer the OS's utilization figure, which includes metadata I/O and other processes.
         let drives = disks.iter().map(|disk| (disk.name(), disk.drive.clone())).collect();
         let mut load = Usage::now().since(&before, &drives);
         for (disk, count) in disks.iter().zip(busy_samples) {
@@ -33,7 +34,7 @@ impl Supervisor {
         NodeLoad { round_trips_ms: round_trips.into_iter().flatten().collect(), ..load }
     }
 
-    /// Returns the median time of probes, or `None` if they fail, which status reports.
+    /// Returns the median probe latency, or `None` if a probe fails, which `status` reports.
     async fn round_trip_ms(&self, peer: &DatanodeAddress) -> Option<(HostPort, u64)> {
         let (address, datanode) =
             (peer.address.clone()?, self.node.links.datanodes.get(peer).ok()?);

@@ -1,11 +1,11 @@
 //! Starts and stops everything that runs on a node's disks, and reacts when a disk fails.
 //!
 //! Code map:
-//! * here: the start and the shutdown. `ready`: waits until the node can serve;
-//! * `watch`: takes failed disks out of service, and new ones in. `reactivation`: takes a disk
-//!   back;
-//! * `service`, `load`: answer the calls of other nodes and of the admin API;
-//! * `quorum_check`, `root_key`, `record`, `alerts`: workers of the node as a whole.
+//! * this file: startup and shutdown. `ready`: waits until the node can serve;
+//! * `watch`: takes failed disks out of service and adds replacements. `reactivation`: returns a
+//!   disk that works again to service;
+//! * `service`, `load`: handle calls from other nodes and from the admin API;
+//! * `quorum_check`, `root_key`, `record`, `alerts`: node-wide workers.
 
 pub(crate) mod alerts;
 mod load;
@@ -48,7 +48,8 @@ use crate::replicas::{Groups, Replicas};
 use crate::role_config;
 use crate::voters::VoterManager;
 
-/// The parts of a node that work with its disks. Each uses only those above it.
+/// Owns the components that work with the node's disks. Each depends only on those listed before
+/// it.
 pub(crate) struct Supervisor {
     pub(crate) node: Arc<NodeContext>,
     pub(crate) replicas: Arc<Replicas>,
@@ -57,7 +58,8 @@ pub(crate) struct Supervisor {
     voters: Arc<VoterManager>,
     /// The snapshot that a recovery on another node is reading, and how many bytes it has read.
     lent_snapshot: Mutex<Option<(u64, wire::cluster::peer::SnapshotStream)>>,
-    /// Whether this start founds the store, or has only one directory to found it in.
+    /// Whether this start may create a group. That also holds for restarts with one directory and
+    /// no peers, unless the first replicas have been replaced.
     is_new: bool,
 }
 
@@ -111,7 +113,8 @@ impl Supervisor {
             (stamp.cloned(), stamp.is_some_and(is_old))
         };
 
-        // All disks are in service before any replica opens, because it may need another's backup.
+        // Put all disks in service before opening any replica, which may need a backup on another
+        // disk.
         let mut in_use = Vec::new();
         for adopted in disks {
             let (is_replacement, age) =
@@ -125,7 +128,7 @@ impl Supervisor {
         for (disk, is_replacement) in in_use {
             let inventory = &inventory[&disk.path];
             if disk.is_only() {
-                // The datanode proves that the store exists, so it comes last.
+                // A datanode on disk implies that the metadata exists, so it is created last.
                 replicas.open_inline(&disk, (inventory, &to_found), readiness).await?;
                 readiness.wait_for("the datanode");
                 supervisor.start_datanode(&disk).await?;
@@ -166,7 +169,7 @@ impl Supervisor {
         }
     }
 
-    /// Returns what `status` reports about the disks. There is nothing to say about an only directory.
+    /// Returns the disk status for `status`, or `None` if the node has only one directory.
     pub(crate) fn disk_status(&self) -> Option<DiskSetStatus> {
         (!self.node.config.has_one_directory()).then(|| self.node.disks.status())
     }
@@ -198,7 +201,8 @@ impl Supervisor {
         join_all(disks.iter().map(|disk| disk.close())).await;
         self.replicas.of(Group::Scm).close().await;
 
-        // The system keeps a process whose threads wait for a disk that hangs, and with it its locks.
+        // A process with threads blocked on a hanging disk cannot exit, so release its locks
+        // explicitly.
         disks.iter().for_each(|disk| disk.release());
         join_all(disks.iter().map(|disk| disk.wait_for_release())).await;
     }

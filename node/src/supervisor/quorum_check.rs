@@ -1,9 +1,9 @@
-//! Checks every second that this node can reach a quorum of OM, for `/healthz/ready`. Only
-//! group 0 counts. A node of a cluster learns of the other groups from it.
+//! Checks every second, for `/healthz/ready`, that this node can reach a quorum of OM group 0.
 //!
-//! It also tells whether the store has a disk, and when the node has caught up after its start.
+//! The same worker fetches the list of OM groups, and reports whether the store has lost all its
+//! data disks and whether the node has caught up since startup.
 //!
-//! Not here: how long a node stays ready without one (`admin::Readiness`).
+//! Not here: how long a node stays ready without a quorum (`admin::Readiness`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use wire::status::Failure;
 
 use super::Supervisor;
 
-/// The rest between two checks.
+/// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a check may take. The client would retry for longer, and notice a return late.
+/// The timeout of a check. The client alone would retry for longer, and notice a recovery late.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The worker that makes the checks.
 pub(crate) struct QuorumCheck {
     pub(crate) om: Arc<dyn OmService>,
     pub(crate) readiness: Readiness,
-    /// Waits until the voters have caught up. Its calls may be slow, so it does not run in a turn.
+    /// The task that waits for the voters to catch up. It is separate because its calls may be
+    /// slow.
     pub(crate) catching_up: Option<AbortOnDropHandle<()>>,
 }
 
@@ -41,14 +41,14 @@ impl Worker for QuorumCheck {
     }
 
     async fn turn(&mut self, supervisor: &Arc<Supervisor>) -> Result<Progress, Failure> {
-        // A replica leads only while it has a quorum, and it answers however busy its disk is. If
-        // another one answers, the read makes the client look for the leader.
+        // A replica leads only while it has a quorum, and answers `GetGroup` however busy its disk
+        // is. If a follower answers, the second call makes the client find the leader.
         let om = &*self.om;
         let check = async {
             call_om(om, GetGroup {}).await.is_ok_and(|group| group.leader == Some(group.raft_id))
                 || call_om(om, GetFeatureLevel {}).await.is_ok()
         };
-        // The list of groups takes the place of these calls, unless it is late.
+        // Listing the groups also proves a quorum, so `check` runs only if that fails.
         if supervisor.voters.learn_om_groups().await
             || timeout(CHECK_TIMEOUT, check).await == Ok(true)
         {

@@ -1,11 +1,13 @@
-//! Takes a disk back into service that was taken out or excluded, and works again.
+//! Returns a disk that has failed, or was unusable at startup, to service without a restart, once
+//! it works again.
 //!
-//! Its old datanode and replicas lose their files (`platform::fence`), and new ones open the disk as
-//! after a kill. Whatever a start would have to decide is left to a restart.
+//! The disk must first pass a write test. Its old datanode and replicas then lose access to their
+//! files (`platform::fence`), and new ones open the disk as they would after a crash. Any case that
+//! needs a decision by disk discovery, such as a newer cluster key, requires a restart.
 //!
-//! Invariant: a disk on which a sync has failed does not return while the process lives.
+//! Invariant: a disk on which a sync has failed does not return until the process restarts.
 //!
-//! Not here: when this is tried (`watch`).
+//! Not here: when this is attempted (`watch`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,17 +34,18 @@ use crate::disks::only_copy;
 pub(super) struct Absence {
     /// The disk that was in service there, if one was.
     pub(super) old: Option<Arc<Disk>>,
-    /// Each thread that checks the directory holds this, also if it hangs.
+    /// Cloned by each thread that checks the directory, so the reference count reveals hanging
+    /// threads.
     pub(super) checks: Arc<()>,
     /// Whether a test of the disk has failed.
     pub(super) has_failed_test: bool,
 }
 
 impl Supervisor {
-    /// Takes the disk in a directory back into service.
+    /// Returns the disk in a directory to service.
     ///
     /// # Errors
-    /// Says why it stays out.
+    /// The reason why the disk stays out of service.
     pub(super) async fn take_back(
         self: &Arc<Self>,
         path: &Path,
@@ -57,7 +60,8 @@ impl Supervisor {
         let dir_info = dir_info?;
 
         if let Some(old) = &absence.old {
-            // A fault that the test has not seen may still be there, and keep the disk from opening.
+            // Reopening ends read access, and may fail on a fault that the test missed. Do not risk
+            // that while another datanode has failed.
             let is_read = old.datanode().is_some_and(|datanode| !datanode.is_gone());
             let is_needed =
                 is_read && !absence.has_failed_test && self.has_other_failure(old).await;
@@ -89,8 +93,8 @@ impl Supervisor {
         inventory: MetadataInventory,
         reactivations: u32,
     ) -> anyhow::Result<()> {
-        // The disk may know that the metadata has gone back in time. So the leaders must see its
-        // stamp before it gets a new one.
+        // The disk's stamp may prove a rollback, so the leaders must see it before it is
+        // overwritten.
         let round = self.node.stamps.recorded.lock().await;
         self.node.stamps.record_inventory(&adopted.dir_info.path, &inventory);
         let mut list = self.node.disks.list.lock().await;
@@ -99,7 +103,7 @@ impl Supervisor {
         let is_replacement = adopted.dir_info.is_replacement;
         let disk = self.node.open_disk(adopted, (inventory.stamp.clone(), true), reactivations)?;
 
-        // The replicas come first, or the disk could be chosen for a second one.
+        // Register the replicas first, or the planner could choose the disk for a second one.
         let started = self.replicas.start_found(&disk, &inventory, &[]);
         self.take_in(&disk, &inventory);
         drop(round);
@@ -120,7 +124,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Returns whether SCM knows of another datanode that is away or failing.
+    /// Returns whether SCM knows of another datanode that is down or failing.
     async fn has_other_failure(&self, disk: &Disk) -> bool {
         let has_failed = |other: &DatanodeInfo| {
             let is_failing = other.disks.iter().any(|it| it.is_failed || it.figures.is_failing);
@@ -132,8 +136,7 @@ impl Supervisor {
         matches!(listed, Ok(Ok(datanodes)) if datanodes.iter().any(has_failed))
     }
 
-    /// Checks that a directory holds a whole disk of this node that is not in use, and that it can be
-    /// written.
+    /// Checks that a directory holds a complete, writable disk of this node that is not in use.
     async fn examine(&self, path: &Path, running: Arc<()>) -> anyhow::Result<DirectoryInfo> {
         let list = self.node.disks.list.lock().await.clone();
         let disks = self.node.disks.slots.lock().clone();
@@ -163,7 +166,7 @@ impl Supervisor {
                 only_copy::refuse_missing_part(&config, &path)?;
             }
 
-            // The objects may be mounted apart.
+            // The objects may be on a separate mount.
             test_write(&path)?;
             if !is_for_metadata {
                 test_write(&path.join(DATANODE_NAME))?;

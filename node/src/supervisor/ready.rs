@@ -1,6 +1,4 @@
-//! Waits until a node can serve, or refuses its start and says what to do.
-//!
-//! Not here: opening the replicas and the datanodes (`supervisor`).
+//! Waits until a node can serve, or fails its startup with advice for the operator.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,17 +20,16 @@ use crate::disks::only_copy;
 use crate::replicas::group::Replica;
 use crate::voters::VOTERS;
 
-/// How long the start waits for the datanodes. One that recovers longer joins when it is done.
+/// How long startup waits for the datanodes. One whose recovery takes longer registers later.
 const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the start waits for new voters. After that it waits only for a second one that is being
-/// copied. The server then serves with fewer, and says so.
+/// How long startup waits for new voters. After that it waits only for a second voter that is still
+/// copying the state. The server then serves with fewer voters, and reports that.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two questions to a leader about a voter that catches up.
+/// How often the leader is polled while a voter catches up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Supervisor {
-    /// Waits until the node can take writes, and until they survive the loss of a disk if it has
-    /// several.
+    /// Waits until the node can accept writes and, if it has several disks, can survive losing one.
     pub(crate) async fn wait_ready(self: &Arc<Self>, readiness: &Readiness) -> anyhow::Result<()> {
         let mut refusals =
             self.replicas.refusals.1.lock().take().context("the node was started twice")?;
@@ -56,7 +53,7 @@ impl Supervisor {
             self.guard.protect_new_store().await;
         }
 
-        // Another disk has a copy of what a missing one lacks, unless there is only one.
+        // The marker is needed only if no other disk has a copy of the objects.
         if self.node.has_only_copy() {
             let dir = self.node.config.disks.first().unwrap_or(&self.node.config.data_dir).clone();
             task::spawn_blocking(move || only_copy::mark_first_start(&dir)).await??;
@@ -64,8 +61,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Waits until the metadata has voters on the nodes that start together for the first time.
-    /// Whoever starts three nodes expects that the first write is on all of them.
+    /// At the first start with `--peers`, waits until the voters are spread over those nodes. An
+    /// operator who starts three nodes expects even the first write to be replicated across them.
     async fn wait_for_new_peers(&self, readiness: &Readiness) {
         let peers = self.node.identity.new_peers;
         let is_spread = async |group| {
@@ -92,8 +89,8 @@ impl Supervisor {
         self.node.identity.is_alone() && !self.node.disks.all().iter().any(is_readable)
     }
 
-    /// Waits until all working disks serve, and each group that counts on this node has a voter here
-    /// with all that was committed when this was called.
+    /// Waits until all working data disks are registered, and each group with a member on this node
+    /// has a local voter that has reached the leader's commit index, as first observed.
     pub(crate) async fn wait_until_caught_up(&self) {
         let own = self.node.config.advertise.as_ref();
         let is_recovering = |disk: &Arc<Disk>| !disk.is_for_metadata && !disk.is_registered();
@@ -134,7 +131,7 @@ impl Supervisor {
         self.wait_for_any_datanode().await
     }
 
-    /// Waits until both groups of a lone node have a leader, and voters on enough of its disks.
+    /// On a node without peers, waits until both groups have a leader and voters on enough disks.
     async fn wait_for_own_voters(&self, readiness: &Readiness) -> anyhow::Result<()> {
         readiness.wait_for("a majority of the disks with metadata");
         for group in self.node.config.groups() {
@@ -150,7 +147,7 @@ impl Supervisor {
                 let members =
                     self.replicas.of(group).info().await.map(|it| it.members).unwrap_or_default();
                 let count = members.iter().filter(|info| info.role == MemberRole::Voter).count();
-                // A voter that acknowledges writes alone could take them with it.
+                // Writes acknowledged by a sole voter would be lost with its disk.
                 let awaits_second = count == 1 && members.iter().any(is_being_copied);
                 let is_late = Instant::now() >= deadline && !awaits_second;
                 if count >= self.voters.possible_voters().min(most) || is_late {
@@ -169,7 +166,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Waits a moment for all datanodes, and then lets SCM open containers.
+    /// Waits up to `DATANODES_TIMEOUT` for all datanodes, and then lets SCM open containers.
     async fn wait_for_datanodes(&self) {
         let is_awaited = |disk: &Arc<Disk>| !disk.is_for_metadata && !disk.is_registered();
         let deadline = Instant::now() + DATANODES_TIMEOUT;
@@ -184,8 +181,8 @@ impl Supervisor {
         self.replicas.of(Group::Scm).grants_leases.send_replace(true);
     }
 
-    /// Waits until a datanode has registered, as long as a data disk works. Without one, a lone node
-    /// fails, and any other serves from the others.
+    /// Waits until a datanode has registered, as long as a data disk works. With no usable data
+    /// disk, a node without peers fails, and any other node serves from its peers.
     async fn wait_for_any_datanode(&self) -> anyhow::Result<()> {
         loop {
             let disks = self.node.disks.working();
@@ -208,8 +205,8 @@ impl Supervisor {
     }
 }
 
-/// Returns whether a leader has no member at an address, or a voter there that has the entry `index`.
-/// A node that lost its disk has a silent member until a new one has taken its place.
+/// Returns whether the group has no member at `address`, or an active voter there that has reached
+/// `index`. A node that lost its disk has an inactive member until that is replaced.
 fn has_caught_up(leader: &GroupInfo, address: Option<&HostPort>, index: u64) -> bool {
     let mut own = leader.members.iter().filter(|it| Some(&it.member.address) == address).peekable();
     own.peek().is_none()
@@ -220,7 +217,7 @@ fn has_caught_up(leader: &GroupInfo, address: Option<&HostPort>, index: u64) -> 
         })
 }
 
-/// Returns whether a member is on its way to becoming a voter.
+/// Returns whether a member is an active learner whose snapshot transfer has not failed.
 fn is_being_copied(info: &MemberInfo) -> bool {
     info.role != MemberRole::Voter
         && info.is_active == Some(true)

@@ -1,4 +1,4 @@
-//! Keeps the node's record on all its disks.
+//! Writes the node record to all disks whenever it changes or a disk is added.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl Worker for RecordWriter {
         let record = node.identity.record().filter(|it| (it.revision, disks.clone()) != self.saved);
         let Some(record) = record else { return Ok(Progress::done(1)) };
 
-        // Like the mount record of the disks, this marker stops nothing if it cannot be written.
+        // Like the mount record, this marker is best-effort.
         let marker = PeersMarker::new(&node.config, &record);
         let file = PeersMarker::file(&node.config, &record.address);
         if let Some(file) = file.filter(|_| !node.identity.is_alone())

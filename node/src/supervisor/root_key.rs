@@ -1,8 +1,9 @@
-//! Keeps root's credentials the same on all nodes.
+//! Keeps the root credentials consistent across nodes.
 //!
-//! OM has the ones that count, and decides which are newer. Each node has a copy, with which operators
-//! sign in while OM has no leader. A node of a cluster asks for a change only when its environment has
-//! changed. A single server applies its environment at every start.
+//! OM holds the authoritative credentials, and decides which version is newer. Each node keeps a
+//! copy, so that operators can authenticate while OM has no leader. A cluster node requests a
+//! change only when its environment variables have changed, so that an old setting does not undo a
+//! change made on another node. A single server applies its environment at every start.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +34,7 @@ pub(crate) struct RootKeySync {
     has_synced: Arc<AtomicBool>,
     /// Why the node started with its credentials.
     intent: RootKeyIntent,
-    /// What the node's file has, or should have unless `is_saved`.
+    /// The contents of the node's file. They have yet to be written unless `is_saved` is set.
     file: RootKeyFile,
     is_saved: bool,
 }
@@ -78,7 +79,7 @@ impl RootKeySync {
     }
 
     async fn exchange(&self) -> Result<bool, CallError> {
-        // What the operator has asked for applies only once.
+        // The operator's change applies only to the first sync.
         let intent = if self.has_synced() { RootKeyIntent::Copy } else { self.intent };
         let request = SyncRootKey { user: self.user.clone(), key: self.key.read().clone(), intent };
         let Some(key) = call_om(&*self.om, request).await? else { return Ok(false) };
@@ -92,7 +93,8 @@ impl RootKeySync {
         Ok(true)
     }
 
-    /// Writes the copy to the node's file, if it has changed. After a failure the next call retries.
+    /// Writes the copy to the node's file, if it has changed. After a failure the next call
+    /// retries.
     pub(crate) async fn save(&mut self, node: &NodeContext) -> anyhow::Result<()> {
         let mut file = self.file.clone();
         file.key = self.key.read().clone();
@@ -121,7 +123,7 @@ impl Worker for RootKeySync {
     }
 
     async fn turn(&mut self, node: &Arc<NodeContext>) -> Result<Progress, Failure> {
-        // Status reports an OM that does not answer, and the next turn tries again.
+        // `status` reports an unresponsive OM, and the next iteration retries.
         let has_changed = match self.sync().await {
             Err(error @ CallError::Rejected(_)) => {
                 return Err(Failure::new(Status::Retry, error.to_string()));

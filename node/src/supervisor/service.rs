@@ -1,7 +1,8 @@
-//! Answers the calls to a node as a whole: what it holds of the metadata, the steps of a key
-//! rotation, and measurements. None of them needs a leader.
+//! Handles the RPCs addressed to a node rather than to one of its roles: queries about the metadata
+//! that it holds, fencing and backup transfers for a recovery, key rotation steps, and diagnostics.
+//! None of them needs a leader.
 //!
-//! Not here: making these calls (`cluster::peers`, `recovery`, the crate `admin`).
+//! Not here: the callers (`cluster::peers`, `recovery`, the crate `admin`).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -25,14 +26,15 @@ use crate::config::Group;
 use crate::disks::blocking::on_disk;
 use crate::disks::disk::Disk;
 
-/// Bytes of a backup's file in one answer.
+/// Maximum number of bytes of a backup file in one reply.
 const READ_BYTES: usize = 1 << 20;
-/// The only file of a replica that is read as an automatic backup (docs/formats/recovery.md).
+/// The file name under which a running replica's snapshot is offered as an automatic backup
+/// (docs/formats/recovery.md).
 const SNAPSHOT_NAME: &str = "snapshot.0000000000000000.0000000000000000";
-/// Such a snapshot is dropped after this long without a read, because it keeps pages from reuse.
+/// Such a snapshot is dropped after this long without a read, because it pins database pages.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node as others call it.
+/// The node's implementation of `NodeService`.
 pub(crate) struct NodeEndpoint(pub(crate) Weak<Supervisor>);
 
 #[async_trait]
@@ -115,7 +117,7 @@ impl Supervisor {
         let mut leads = identity.known_addresses();
 
         if let Some((caller, own)) = caller.zip(own.as_ref()) {
-            // The caller may be a copy of a node that still runs.
+            // The caller may be a clone of a running node, so tell it that node's known address.
             leads.extend(identity.address_of(&caller.name));
             if !caller.yields_to(own) {
                 identity.addresses.lock().add_lead(caller.address);

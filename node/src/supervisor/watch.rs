@@ -1,5 +1,5 @@
-//! Watches each of several disks, takes it out when it fails, and takes it or its replacement into
-//! service.
+//! Monitors the disks of a multi-disk node. Takes a disk out of service when it fails, and then
+//! polls its directory until the disk works again or is replaced.
 //!
 //! Not here: the probe itself (`disks::disk`), moving the voters of a lost disk (`voters`).
 
@@ -35,7 +35,8 @@ impl Supervisor {
         is_founding: bool,
     ) {
         let serve = async {
-            // A datanode proves that the store exists, so it comes after both groups.
+            // A datanode on disk implies that the metadata exists, so it is created after both
+            // groups.
             if is_founding {
                 self.replicas.of(Group::Scm).wait_for_leader().await;
                 self.replicas.of(Group::OM).wait_for_leader().await;
@@ -44,7 +45,7 @@ impl Supervisor {
                 return error;
             }
 
-            // The next start needs the operator's word too, if this one fails.
+            // Keep the replacement marker until startup succeeds, because a retry would need it.
             self.node.wait_until_started().await;
             while is_replacement && let Err(error) = self.forget_predecessor(&disk).await {
                 tracing::info!(disk = %disk.name(), %error, "the old disk is not forgotten yet");
@@ -81,12 +82,13 @@ impl Supervisor {
     }
 
     /// Waits until the disk in an unused directory works again, or an operator has put an empty one
-    /// there, and takes it into service. The future is boxed, because it and `watch` start one another.
+    /// there, and takes it into service. The future is boxed, because it and `watch` start one
+    /// another.
     pub(super) fn await_disk(self: Arc<Self>, path: PathBuf) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.node.wait_until_started().await;
 
-            // A disk that keeps failing returns half as often each time.
+            // Back off exponentially for a disk that keeps failing.
             let old = self.node.disks.slots.lock().get(&path).cloned().and_then(Result::ok);
             let due = old
                 .as_ref()
@@ -163,7 +165,7 @@ impl Supervisor {
             .iter()
             .filter_map(|disk| disk.datanode().map(datanode::Datanode::id))
             .collect();
-        // The only data disk of a single server had the only copy. It must be able to come back.
+        // A single server's only data disk had the only copy, so it must be able to return.
         let has_other_copies = !self.node.has_only_copy();
         let datanodes = call_scm(&*self.node.links.scm, ListDatanodes {}).await?;
         for known in datanodes.into_iter().filter(|_| has_other_copies) {

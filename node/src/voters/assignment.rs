@@ -1,7 +1,7 @@
-//! Which nodes should have the voters of an OM group, according to the records of group 0.
+//! Determines which nodes should host an OM group, according to the records in group 0.
 //!
-//! Not here: what follows for the voters (`plan`), a group 0 whose nodes nobody has named
-//! (`node_list`).
+//! An operator can *pin* a group to a list of nodes. Added groups are placed this way. Group 0,
+//! unless pinned, follows the cluster's membership as SCM does (`node_list`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +12,12 @@ use wire::om::{ChangeOmGroups, OmGroupInfo, OmGroupRecord};
 use super::plan::{EligibleNode, EligibleNodes, VOTERS};
 use crate::cluster::address_refresh::node_of;
 
-/// What the records say about one group.
+/// Group 0's record of one OM group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Assignment {
     pub(super) id: OmGroupId,
     pub(super) record: OmGroupRecord,
-    /// The nodes that other groups name or have.
+    /// The nodes that other groups are pinned to or have members on.
     pub(super) taken: BTreeSet<String>,
 }
 
@@ -30,12 +30,12 @@ impl Assignment {
         Some(Self { id, record, taken: taken.cloned().collect() })
     }
 
-    /// Returns whether the record names the group's nodes.
+    /// Returns whether the record lists the group's nodes.
     pub(super) fn is_pinned(&self) -> bool {
         !self.record.nodes.is_empty()
     }
 
-    /// Returns the named nodes. If a recovery has lost their names, those with a member.
+    /// Returns the pinned nodes or, if a recovery has lost that list, the nodes with a member.
     pub(super) fn nodes(&self) -> Vec<String> {
         match self.is_pinned() {
             true => self.record.nodes.clone(),
@@ -43,7 +43,7 @@ impl Assignment {
         }
     }
 
-    /// Returns whether a node may begin a replica.
+    /// Returns whether a node may create a replica of the group.
     pub(super) fn allows(&self, node: &str) -> bool {
         match self.is_pinned() {
             true => self.record.nodes.iter().any(|named| named == node),
@@ -51,22 +51,23 @@ impl Assignment {
         }
     }
 
-    /// Returns whether the record decides on the group's nodes. Otherwise it is group 0, and
-    /// follows the cluster as SCM does.
+    /// Returns whether the record determines the group's nodes. This is false only for an unpinned
+    /// group 0, which follows the cluster's membership as SCM does.
     pub(super) fn is_binding(&self) -> bool {
         self.is_pinned() || !self.id.is_first()
     }
 
     /// Returns the nodes that may have voters, if the record [is binding](Self::is_binding).
     ///
-    /// `serving` tells their disks. `returning` is a node that had a replica before the last recovery.
+    /// `serving` provides their disk counts. `returning` is a node that had a replica before the
+    /// last recovery.
     pub(super) fn eligible(
         &self,
         members: &[MemberInfo],
         serving: &BTreeMap<String, EligibleNode>,
         returning: Option<&str>,
     ) -> EligibleNodes {
-        // After a recovery of group 0 the names are missing or may be old, so no member must leave.
+        // After a recovery of group 0 the list may be missing or outdated, so keep all members.
         let mut names = BTreeSet::from_iter(self.record.nodes.iter().map(String::as_str));
         if !self.is_pinned() || self.record.is_unlisted {
             names.extend(members.iter().map(|info| node_of(&info.member.node)));
@@ -74,7 +75,8 @@ impl Assignment {
         let wanted = if self.is_pinned() { names.len() } else { names.len().max(VOTERS) };
         names.extend(returning.filter(|_| !self.is_pinned()));
 
-        // A voter gives way only when every named node has one, even a node that is down.
+        // Treat all nodes as live, so that an old voter is removed only when every pinned node has
+        // one.
         let describe = |name: &str| {
             let disks = serving.get(name).map_or(0, |node| node.disks);
             (name.to_owned(), EligibleNode { is_live: true, disks })
@@ -82,8 +84,8 @@ impl Assignment {
         EligibleNodes { by_name: names.into_iter().map(describe).collect(), wanted }
     }
 
-    /// Returns the change that puts one of the `candidates` in the place of `old`, if one is free.
-    /// It prefers a node that has a member already.
+    /// Returns the change that replaces `old` with one of the `candidates`, if any is free. Prefers
+    /// a node that already has a member.
     pub(super) fn replacement(
         &self,
         old: String,

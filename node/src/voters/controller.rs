@@ -1,12 +1,18 @@
-//! The worker that carries out the planner's steps for one group.
+//! The worker that executes the planner's steps for one Raft group.
+//!
+//! Each iteration fetches the leader's view of the group, describes the local disks and replicas,
+//! asks `plan` for one step and executes it. The worker also stops local replicas that no longer
+//! respond to the leader, so that the planner replaces them.
 //!
 //! Invariants:
-//! * A new replica has a raft id that its group has never had. A directory is never used again.
-//! * A step that depends on other nodes is taken only on answers that are newer than the leader's view.
-//! * A replica's directory is deleted only if the leader does not count it as a member, and a
-//!   majority of the voters answers. If it may hold what the group lacks, it is quarantined instead.
+//! * A new replica gets a raft id that its group has never used. A directory is never reused.
+//! * A step that depends on other nodes uses SCM's node list only if that was fetched after the
+//!   leader's view.
+//! * A replica's directory is deleted only if the leader does not list it as a member and a
+//!   majority of the voters responds. If it may hold entries that the group lacks, it is
+//!   quarantined (moved to `replaced-*`) instead.
 //!
-//! Not here: choosing the steps (`plan`), founding and reassigning OM groups (`om_groups`).
+//! Not here: founding OM groups and replacing their nodes (`om_groups`).
 
 mod om_groups;
 
@@ -39,13 +45,13 @@ use crate::replicas::group::{CALL_TIMEOUT, Replica, Voters};
 
 /// How often the group's membership is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The same while the group has no leader, or a replica here is catching up.
+/// The check interval while the group has no leader or a local replica is catching up.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a complete group's leader and SCM are asked, as long as nothing changes on this node.
+/// The check interval while the group is healthy and nothing changes on this node.
 const CALM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a group must have been complete and unchanged to count as calm.
+/// How long a group must be healthy and unchanged before `CALM_CHECK_INTERVAL` applies.
 const CALM_AFTER: Duration = Duration::from_secs(10);
-/// A disk gets at most one new replica in this time, in case they keep failing there.
+/// Minimum time between two new replicas on one disk, in case they keep failing there.
 const DISK_PAUSE: Duration = Duration::from_secs(10);
 
 /// The replicas of the group on this node, by raft id.
@@ -63,7 +69,7 @@ async fn size_of_replica(replica: &Replica) -> anyhow::Result<u64> {
     .await
 }
 
-/// What a node knows about a group without asking another. Any change is a reason for a check.
+/// The state of a group that a node can observe without RPCs. Any change triggers a check.
 #[derive(Default, PartialEq)]
 struct LocalView {
     disks: Vec<Uuid>,
@@ -73,7 +79,7 @@ struct LocalView {
     assignment: Option<Assignment>,
 }
 
-/// The worker that looks after one group.
+/// The worker that maintains the membership of one group.
 pub(super) struct VoterController {
     voters: Arc<Voters>,
     /// The time until the next check.
@@ -82,21 +88,21 @@ pub(super) struct VoterController {
     last_raft_id: u64,
     /// Until when each disk gets no new replica.
     paused_until: BTreeMap<Uuid, Instant>,
-    /// For how long each running replica has not answered the leader. It adds up the intervals of the
-    /// checks, so a pause of the whole process does not count.
+    /// How long each running replica has been unresponsive to the leader. This is a sum of check
+    /// intervals, so a pause of the entire process does not count.
     silences: BTreeMap<u64, Duration>,
-    /// For each stopped replica that was looked at, whether a majority had other rows.
+    /// For each stopped replica that was examined, whether its state differed from the majority's.
     outvoted: BTreeMap<u64, bool>,
-    /// When the named nodes of an OM group are next compared with the node list.
+    /// When an OM group's pinned nodes are next compared with the node list.
     reassign_at: Instant,
     /// Whether this is an added group that is not founded yet.
     is_founding: bool,
-    /// Since when each named node has had no member that answers the leader here.
+    /// Since when each of the group's nodes has had no member that responds to the local leader.
     silent_since: BTreeMap<String, Instant>,
     /// The view at the last check.
     view: LocalView,
     checked_at: Instant,
-    /// Since when all checks have found the same view, and a complete group with nothing to do.
+    /// Since when every check has found the same view and a healthy group.
     settled_since: Option<Instant>,
 }
 
@@ -118,7 +124,7 @@ impl VoterController {
         }
     }
 
-    /// Returns whether a check is due. Every node checks, so their calls add up at the leaders.
+    /// Returns whether a check is due. Checks back off, because every node's calls load the leader.
     fn is_due(&mut self, manager: &VoterManager) -> bool {
         let (local, replicas) = (self.local_node(manager), self.voters.all());
         let without_progress = |info: GroupInfo| {
@@ -180,7 +186,7 @@ impl VoterController {
         Ok(has_changed)
     }
 
-    /// Records what the leader's view shows. Returns false if it is that of an abandoned founding.
+    /// Records the leader's view. Returns false if it comes from an abandoned founding attempt.
     fn observe(
         &mut self,
         manager: &VoterManager,
@@ -234,7 +240,7 @@ impl VoterController {
         if has_measured { self.plan_for(manager, info, &local).await } else { step }
     }
 
-    /// Asks which nodes are eligible, as far as the step depends on it, and calls the planner.
+    /// Calls the planner, and fetches the eligible nodes only if the step may depend on them.
     async fn plan_for(
         &self,
         manager: &VoterManager,
@@ -266,7 +272,8 @@ impl VoterController {
 
     /// Describes this node, its disks and its replicas of the group.
     fn local_node(&self, manager: &VoterManager) -> LocalNode {
-        // In this order, a disk that has just returned is seen with its replicas.
+        // Read the disks before the replicas, so that a disk that just returned is not seen as
+        // free.
         let (may_hold, now) = (manager.may_hold(self.voters.group), Instant::now());
         let is_paused = |disk: &Disk| self.paused_until.get(&disk.id).is_some_and(|at| *at > now);
         let node = manager.local_node(|disk| may_hold && !is_paused(disk));
@@ -312,7 +319,7 @@ impl VoterController {
         Some(EligibleNodes { by_name, wanted })
     }
 
-    /// Carries a step out, and returns whether it could.
+    /// Executes a step. Returns false if the chosen disk can no longer take a replica.
     async fn take_step(
         &mut self,
         manager: &VoterManager,
@@ -346,8 +353,8 @@ impl VoterController {
         Ok(true)
     }
 
-    /// Holds all deletion if a replica has ended because a majority had other rows. The majority may
-    /// be wrong.
+    /// Suspends block deletion if a replica stopped because its state differed from the majority's.
+    /// The majority may be the one that is wrong.
     async fn report_outvoted(
         &mut self,
         manager: &VoterManager,
@@ -355,7 +362,7 @@ impl VoterController {
     ) -> anyhow::Result<()> {
         for (raft_id, replica) in replicas {
             if !replica.bulkhead.is_stopped() || replica.disk.fault().is_some() {
-                // If its disk returns, it may end again for another reason.
+                // If its disk returns, it may stop again for a different reason.
                 self.outvoted.remove(raft_id);
                 continue;
             }
@@ -367,7 +374,7 @@ impl VoterController {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
                 _ => Ok(consensus::is_outvoted(&*platform::fs::current().open_dir(&dir)?)?),
             };
-            // It is read again in the next step. Until then, `discard` keeps its files.
+            // The next step retries the read. Until then, `discard` keeps the replica's files.
             let Ok(is_outvoted) = on_disk(read).await else { continue };
             if is_outvoted {
                 let (group, disk) = (self.voters.group.name(), replica.disk.name());
@@ -382,8 +389,8 @@ impl VoterController {
         Ok(())
     }
 
-    /// Stops the replicas that have not answered for `scm.dead_after`, so that they are replaced.
-    /// Their disk may hang only in writes, which its probe does not notice.
+    /// Stops replicas that have not responded to the leader for `scm.dead_after`, so that they are
+    /// replaced. Their disk may hang only on writes, which the disk probe does not detect.
     fn stop_silent(&mut self, manager: &VoterManager, group: &GroupInfo, replicas: &LocalReplicas) {
         let limit = manager.node.config.scm.dead_after.0;
         let before = std::mem::take(&mut self.silences);
@@ -423,14 +430,14 @@ impl VoterController {
             return Ok(None);
         };
 
-        // The key comes first, because this disk may soon be the only one that has it.
+        // Copy the keys first, because this disk may soon be the only one that has them.
         self.paused_until.insert(disk.id, Instant::now() + DISK_PAUSE);
         manager.node.files.copy_to(&disk).await?;
         Ok(Some(disk))
     }
 
     async fn add_learner(&mut self, manager: &VoterManager, disk: Arc<Disk>) -> anyhow::Result<()> {
-        // The directory comes last, so that no two ever have the same raft id.
+        // Add the member before creating its directory, so that no two directories share a raft id.
         self.last_raft_id += 1;
         let learner = MembershipChange::AddLearner(
             disk.member(self.last_raft_id, manager.node.config.advertise.clone()),
@@ -452,7 +459,7 @@ impl VoterController {
         group: &GroupInfo,
         replica: &Arc<Replica>,
     ) -> anyhow::Result<()> {
-        // A leader that has gone back in time does not know the newer members.
+        // Check for a rollback first: a rolled-back leader does not know the newer members.
         manager.guard.show_stamps(self.voters.group, CALL_TIMEOUT).await?;
         let raft_id = replica.member.raft_id;
         let may_be_outvoted =
@@ -487,15 +494,17 @@ impl VoterController {
     }
 }
 
-/// Returns whether a replica that has peers runs with a damaged state. It votes until it is replaced.
+/// Returns whether a replica with peers is running with corrupt state. It votes until it is
+/// replaced.
 fn is_damaged(replica: &Replica) -> bool {
     replica.info().is_some_and(|info| info.recovery.is_damaged && info.members.len() > 1)
 }
 
-/// Returns whether a replica that is no member may be from before the last recovery. If it is damaged,
+/// Returns whether a replica that is not a member may predate the last recovery. For a stopped one,
 /// only its raft id shows that.
 fn is_of_earlier_era(replica: &Replica, group: &GroupInfo) -> bool {
-    // One that runs may not have been retired yet. A learner has no era before its first snapshot.
+    // A running replica may not have been retired yet. A learner has no era before its first
+    // snapshot.
     let floor = group.recovery.era_floor;
     replica.is_retired()
         || replica.info().is_some_and(|it| it.applied_index > 0 && it.recovery.era_floor < floor)

@@ -1,4 +1,5 @@
-//! What the controllers of a node share: their view of the cluster, and their calls to the leaders.
+//! State that a node's voter controllers share: a cached view of the cluster, and calls to the
+//! leaders.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::recovery::rollback::RollbackGuard;
 use crate::replicas::Replicas;
 use crate::replicas::group::CALL_TIMEOUT;
 
-/// How long a node list is reused while it calls for no change.
+/// How long a cached node list is used, as long as it leads to no membership change.
 pub(super) const NODE_LIST_AGE_MAX: Duration = Duration::from_secs(3);
 
 /// How long group 0 may take to list the groups.
@@ -35,7 +36,8 @@ pub(crate) struct VoterManager {
     pub(super) guard: Arc<RollbackGuard>,
     /// The added OM groups that have a controller here. `None` once the node stops.
     pub(super) added_groups: Mutex<Option<BTreeSet<OmGroupId>>>,
-    /// Locked while a replica of OM is begun, so that two groups cannot take the node at once.
+    /// Locked while an OM replica is created, so that two groups cannot claim the node
+    /// concurrently.
     pub(super) om_choice: tokio::sync::Mutex<()>,
     /// When SCM was last asked, and its answer.
     node_list: Mutex<Option<(Instant, Option<Arc<NodeList>>)>>,
@@ -69,7 +71,7 @@ impl VoterManager {
         Some(self.node_list(NODE_LIST_AGE_MAX).await?.count_without_metadata())
     }
 
-    /// Asks group 0 for the groups, and lets the replicas of those serve that are founded.
+    /// Fetches the list of OM groups from group 0, and lets the replicas of founded groups serve.
     pub(super) async fn refresh_om_groups(&self) -> Option<Vec<OmGroupInfo>> {
         let groups = timeout(LIST_TIMEOUT, self.node.links.om.refresh()).await.ok()?.ok()?;
         for OmGroupInfo { id, record } in
@@ -87,12 +89,13 @@ impl VoterManager {
         Assignment::of(id, &self.node.links.om.known())
     }
 
-    /// Returns whether an operator has named the nodes of a group.
+    /// Returns whether an operator has specified the nodes of a group.
     pub(crate) fn is_pinned(&self, group: Group) -> bool {
         self.assignment(group).is_some_and(|it| it.is_pinned())
     }
 
-    /// Returns whether this node may begin a replica of a group. It holds at most one OM group.
+    /// Returns whether this node may create a replica of a group. A node hosts at most one OM
+    /// group.
     pub(super) fn may_hold(&self, group: Group) -> bool {
         let is_om = |group| matches!(group, Group::Om(_));
         let mut others = self.replicas.groups.values().filter(|it| it.group != group);

@@ -1,4 +1,4 @@
-//! Keeps the voters of every Raft group on working disks, and on the right nodes.
+//! Keeps the voters of every Raft group on working disks and on the right nodes.
 //!
 //! ```text
 //!   the leader's view ---------------+
@@ -6,9 +6,9 @@
 //!   this node's disks ---------------+
 //! ```
 //!
-//! Every node runs one `controller` for each group of which it may have a replica. The same rules
-//! grow a server from one disk to several, spread the voters over the nodes that join, and replace
-//! the voters of lost disks and nodes.
+//! Every node runs one `controller` for each group of which it may host a replica. The same rules
+//! grow a server from one disk to several, spread the voters over nodes that join, and replace the
+//! voters of lost disks and nodes. Start reading at `plan`, which explains the rules.
 //!
 //! Not here: running the replicas (`replicas`), the safety checks of each change (`consensus`).
 
@@ -38,8 +38,8 @@ impl VoterManager {
         }
     }
 
-    /// Asks group 0 for the groups, and starts a controller for each one that concerns this node.
-    /// Returns whether its leader has answered.
+    /// Fetches the list of OM groups from group 0, and starts a controller for each group that
+    /// involves this node. Returns whether group 0's leader responded.
     pub(crate) async fn learn_om_groups(self: &Arc<Self>) -> bool {
         let Some(groups) = self.refresh_om_groups().await else { return false };
 

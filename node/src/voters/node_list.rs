@@ -1,9 +1,8 @@
-//! Which nodes a cluster has, according to SCM.
+//! The cluster's nodes according to SCM, as candidates for voters.
 //!
-//! A node *serves* while SCM lists a datanode of it that is not being decommissioned, even if it is
-//! down. So operators only join, drain and remove nodes, and the voters follow.
-//!
-//! Not here: what follows for the voters (`plan`).
+//! A node counts as *serving* (eligible for voters) while SCM lists one of its datanodes that is
+//! neither decommissioning nor decommissioned, even if the node is down. Operators therefore only
+//! join, drain and remove nodes, and the voters follow (`plan`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -35,8 +34,8 @@ impl NodeList {
             timeout(SCM_TIMEOUT, call_scm(scm, ListDatanodes {})).await.ok()?.ok()?;
         let mut records = timeout(SCM_TIMEOUT, call_scm(scm, ListNodes {})).await.ok()?.ok()?;
 
-        // Of the nodes with storage, the one that has reported last gets a name. Among silent ones it is
-        // the one in service.
+        // If nodes share a name, the last in this order wins: one with storage, then one that is
+        // not removed, then the one that reported most recently, then one in service.
         records.sort_by_key(|it| {
             let silent_ms = it.silent_ms.unwrap_or(u64::MAX);
             let is_member = it.state != NodeState::Removed;
@@ -67,7 +66,8 @@ impl NodeList {
         nodes
     }
 
-    /// Returns the serving nodes that have the roles OM and SCM, as the node `own` should see them.
+    /// Returns the serving nodes that have the OM and SCM roles, from the viewpoint of the node
+    /// `own`.
     pub(super) fn with_metadata(
         &self,
         group: &GroupInfo,

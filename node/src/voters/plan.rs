@@ -1,30 +1,46 @@
 //! Decides where the voters of a Raft group belong.
 //!
-//! Disks fail, nodes join and leave, and operators move groups. If the voters stayed where they
-//! were, a server would stop after its second disk failure however many disks it had, and a cluster
-//! would depend on its first node forever. But moving them carelessly is worse: removing one of three
-//! voters before its successor votes leaves a group that survives no failure at all.
+//! Disks fail, nodes join and leave, and operators move groups. If the voters never moved, a server
+//! would stop after its second disk failure however many disks it had, and a cluster would depend
+//! on its first node forever. But the order of the moves matters: removing one of three voters
+//! before its successor can vote leaves a group that tolerates no failure at all.
 //!
-//! [`next_step`] compares a group with its target, and returns one membership change:
+//! # Target placement
 //!
-//! * Three nodes have one voter each, or five if five are eligible. If an operator has named the
-//!   group's nodes, each of these has one.
-//! * If fewer than three nodes are eligible, one of them uses further disks to reach three voters.
-//!   A node that has all voters uses five disks if it has that many.
+//! * Three nodes have one voter each, or five nodes if at least five are eligible. If an operator
+//!   has pinned the group to specific nodes, each of those has one.
+//! * If fewer than three nodes are available, one of them, the *filler*, puts voters on additional
+//!   disks to reach three. A node that has all the voters uses five disks if it has that many, and
+//!   keeps a single voter if it has just one data disk and one metadata disk.
 //! * Within a node, voters prefer `metadata_dirs`, and leave disks that are full or have failed.
 //!
-//! Every node calls it for itself. A node adds, promotes and removes its own members, and one
-//! node also removes those of nodes that should have none. The function keeps no state, so a crash
+//! # Steps
+//!
+//! [`next_step`] compares a group with its target, and returns one membership change. A move takes
+//! three changes: add a learner, promote it once it has the state, and remove the old voter. For
+//! example, node A has three disks, and nodes B and C join:
+//!
+//! ```text
+//! voters        next step
+//! A1 A2 A3      B adds a learner, and promotes it
+//! A1 A2 A3 B    A is the filler, and now needs only two voters: it removes one
+//! A1 A2 B       C adds a learner, and promotes it
+//! A1 A2 B C     three nodes need no filler: A removes another voter
+//! A1 B C        none
+//! ```
+//!
+//! There is no coordinator. Every node calls the function with the leader's view of the group, and
+//! adds, promotes and removes its own members. The members of nodes that should have none are
+//! removed by the filler, or else by the leader's node. The function is stateless, so a crash
 //! between two steps needs no recovery.
 //!
 //! Invariants, which the model test checks over random layouts and failures:
-//! * The steps end, so voters never move back and forth.
-//! * No step lowers the number of disk or node failures that the group survives below both its
-//!   present and its final value. The exception is a node with a vote too many. Raft changes one voter
-//!   at a time, so a node has two while a working voter moves between its disks.
+//! * The steps terminate, so voters never move back and forth.
+//! * No step lowers the number of disk or node failures that the group tolerates below both its
+//!   current and its final value. The exception is a move within a node: Raft changes one
+//!   voter at a time, so the node briefly has an extra vote.
 //!
-//! Not here: which nodes are eligible (`node_list`, `assignment`), carrying a step out
-//! (`controller`).
+//! Not here: which nodes are eligible (`node_list`, `assignment`), executing a step (`controller`).
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +55,7 @@ use crate::cluster::address_refresh::node_of;
 
 /// Number of voters with which a group survives the loss of one disk or node.
 pub(crate) const VOTERS: usize = 3;
-/// Number of voters with which a group survives the loss of two at once.
+/// Number of voters with which a group survives two simultaneous losses.
 pub(super) const VOTERS_MAX: usize = 5;
 /// A disk with less free space in bytes gets a new replica only if no other disk can take it.
 const SPARE_BYTES: u64 = 128 << 20;
@@ -72,11 +88,11 @@ pub(super) struct EligibleNode {
     pub(super) disks: usize,
 }
 
-/// The calling node.
+/// The state of the node that calls the planner.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LocalNode {
     pub(super) name: String,
-    /// Whether the members without an address are its own. They date from before it had one.
+    /// Whether it founded the store, and so owns the members that were created without an address.
     pub(super) is_founder: bool,
     /// Its working disks, in the order of its settings.
     pub(super) disks: Vec<LocalDisk>,
@@ -113,7 +129,7 @@ pub(super) struct LocalReplica {
 pub(super) enum ReplicaState {
     Opening,
     Running,
-    /// It has ended, its state is corrupt, or its disk has failed.
+    /// It has stopped, its state is corrupt, or its disk has failed.
     Lost,
 }
 
@@ -140,7 +156,8 @@ pub(super) fn next_step(
     // A node that has all members keeps them even if it is not eligible.
     let nodes = nodes.filter(|_| local.has_peers(group));
     let surplus = || {
-        // Only the filler knows how many successors its disks can take.
+        // The filler decides if there is one, because only it knows how many voters its disks can
+        // take.
         let nodes = nodes?;
         let is_in_charge = match nodes.filler(group) {
             Some(filler) => filler == local.name,
@@ -179,7 +196,8 @@ fn node_name(info: &MemberInfo) -> &str {
 }
 
 impl EligibleNodes {
-    /// Returns whether a member may stay where it is. One without an address is left to the founder.
+    /// Returns whether a member may stay where it is. One without an address is left to the
+    /// founder.
     fn allows(&self, info: &MemberInfo) -> bool {
         info.member.has_no_address() || self.by_name.contains_key(node_name(info))
     }
@@ -202,8 +220,8 @@ impl EligibleNodes {
             && self.with_any(counted).len() < self.wanted
     }
 
-    /// Returns the node that uses further disks for voters, if there are too few nodes. Only one
-    /// does, or two would fill the same gap.
+    /// Returns the node that puts voters on additional disks if fewer than three nodes are
+    /// available. Only one node does so, or two could both add the missing voter.
     fn filler<'a>(&self, group: &'a GroupInfo) -> Option<&'a str> {
         let known = working_voters(group)
             .filter_map(|info| Some((info, *self.by_name.get(node_name(info))?)));
@@ -212,14 +230,15 @@ impl EligibleNodes {
         (self.expected(group).len() < VOTERS).then_some(node_name(info))
     }
 
-    /// Returns whether as many nodes have a working voter as can be expected.
+    /// Returns whether every node that is wanted and available has a working voter.
     fn are_covered(&self, group: &GroupInfo) -> bool {
         let expected = self.expected(group).len().min(self.wanted);
         self.with_any(working_voters(group)).len() >= expected.max(1)
     }
 
-    /// Returns whether a learner is catching up, or a node is about to drop a voter that it has too
-    /// many. Until then, the group may survive less without a departing voter than it will later.
+    /// Returns whether a learner is catching up, or a node is about to remove an excess voter.
+    /// Until that is done, removing a departing voter could leave less fault tolerance than the
+    /// final placement has.
     fn are_changing(&self, group: &GroupInfo) -> bool {
         let staying = || voters(group).filter(|info| self.allows(info));
         let (nodes, covered) = (self.with_any(staying()), self.with_any(working_voters(group)));
@@ -232,7 +251,7 @@ impl EligibleNodes {
         has_learner || has_lost_one || (has_too_many && voters(group).all(is_active))
     }
 
-    /// Returns the member to remove, because its node should have none.
+    /// Returns a member to remove because its node should have none.
     fn surplus(&self, group: &GroupInfo) -> Option<u64> {
         let covered = self.with_any(working_voters(group));
         let (count, working) = (voters(group).count(), working_voters(group).count());
@@ -247,12 +266,12 @@ impl EligibleNodes {
             (false, false, _) => true,
             (false, true, false) => has_nodes,
             (false, true, true) => has_successors && 2 * (working - 1) > count - 1,
-            // Two nodes have added a voter at once, or fewer are wanted than before.
+            // The remaining cases: two nodes added a voter concurrently, or `wanted` has decreased.
             _ if info.member.has_no_address() => false,
             (true, _, false) => covered.len() >= self.wanted && !covered.contains(node_name(info)),
             (true, _, true) => covered.len() > self.wanted && working == group.members.len(),
         };
-        // The node with the most votes loses one first, or it could end up with half of them.
+        // Remove from the node with the most votes first, or it could end up with half of them.
         let rank = |info: &&MemberInfo| {
             let votes = voters(group).filter(|it| node_name(it) == node_name(info)).count();
             let last = (info.is_leader, Reverse(info.member.raft_id));
@@ -275,10 +294,11 @@ impl LocalNode {
         group.members.iter().any(|info| !self.owns(info))
     }
 
-    /// Returns how many voters a group should have if all are on this node, and it has `current`.
+    /// Returns the target number of voters if all are on this node, which now has `current`.
     ///
-    /// A group of five stays so while four disks work, because the fifth may come back. With three
-    /// disks it shrinks, because three voters survive another loss and three of five do not.
+    /// A group of five keeps its size while four disks work, because the fifth may return. With
+    /// three disks it shrinks, because three working voters tolerate another failure in a group of
+    /// three, but not in a group of five.
     pub(super) fn voters_if_alone(&self, current: usize) -> usize {
         let needed = if current >= VOTERS_MAX { VOTERS_MAX - 1 } else { VOTERS_MAX };
         match self.named_disks >= VOTERS_MAX && self.disks.len() >= needed {
@@ -292,7 +312,7 @@ impl LocalNode {
     fn share(&self, group: &GroupInfo, nodes: Option<&EligibleNodes>, current: usize) -> usize {
         let others = Vec::from_iter(voters(group).filter(|info| !self.owns(info)));
         let stays = |info: &&&MemberInfo| {
-            // A node that is down keeps its voters. One that works will drop those that do not.
+            // A node that is down keeps its voters. A running node will remove its failed ones.
             let is_down = working_voters(group).all(|it| node_name(it) != node_name(info));
             nodes.is_none_or(|nodes| nodes.allows(info)) && (is_active(info) || is_down)
         };
@@ -319,7 +339,7 @@ impl LocalNode {
             self.replicas.get(&id(info)).is_none_or(|replica| replica.state == ReplicaState::Lost)
         };
 
-        // Another node removes the members of one that should have none, if they have an address.
+        // Another node removes the members of an ineligible node, except those without an address.
         if nodes.is_some_and(|nodes| !nodes.by_name.contains_key(&self.name)) {
             let mut unnamed = own.iter().chain(&learners).filter(|it| it.member.has_no_address());
             return unnamed.find(|info| is_lost(info)).map(|info| Step::Remove(id(info)));
@@ -328,7 +348,7 @@ impl LocalNode {
         let wanted = self.share(group, nodes, own.len());
         let is_informed = nodes.is_some() || !self.has_peers(group);
         if let Some(learner) = learners.first() {
-            // If the voter that it should replace has returned, it would give this node a second vote.
+            // If the voter that it should replace has returned, this node would get a second vote.
             let staying = own.iter().filter(|it| !is_lost(it) && !self.is_misplaced(it)).count();
             if staying >= wanted.max(1) && !is_lost(learner) {
                 return is_informed.then_some(Step::Remove(id(learner)));
@@ -342,9 +362,10 @@ impl LocalNode {
             };
         }
 
-        // A lost voter stays until another has its place, because its disk may come back.
+        // A lost voter stays until it is replaced, because its disk may return.
         if let Some(lost) = own.iter().find(|info| is_lost(info)) {
-            // Members are named after their disks.
+            // Members are named after their disks, so an equal name means a successor on the same
+            // disk.
             let has_heir = own.iter().any(|it| it.member.node == lost.member.node && !is_lost(it));
             let remove = Some(Step::Remove(id(lost)));
             return if own.len() > wanted {
@@ -374,20 +395,20 @@ impl LocalNode {
             return own.iter().max_by_key(rank).map(|info| Step::Remove(id(info)));
         }
 
-        // Only one node at a time may have a voter too many.
+        // Only one node at a time may have an extra voter.
         let count =
             nodes.map_or(own.len(), |nodes| nodes.with_any(voters(group)).len().max(VOTERS));
         self.move_voter(&own).filter(|_| group.members.len() <= count)
     }
 
-    /// Returns the step that begins to move a working voter to a better disk.
+    /// Returns the first step of moving a working voter to a better disk.
     fn move_voter(&self, own: &[&MemberInfo]) -> Option<Step> {
         if own.iter().any(|info| self.shares_disk(info.member.raft_id)) {
             return self.add_learner();
         }
 
-        // The new disk must have room, or the voter could move back and forth. A snapshot needs
-        // twice the size of the state while it is installed.
+        // The new disk must have enough free space, or the voter could move back and forth.
+        // Installing a snapshot needs twice the size of the state.
         let target_for = |info: &&MemberInfo| {
             let bytes = 2 * self.replicas[&info.member.raft_id].bytes;
             self.choose_disk(bytes).filter(|disk| disk.has_room(bytes))
@@ -402,13 +423,13 @@ impl LocalNode {
         target.map(|disk| Step::AddLearner(disk.id))
     }
 
-    /// Returns whether a working voter would be better off on another disk.
+    /// Returns whether a working voter should move to another disk.
     fn is_misplaced(&self, info: &MemberInfo) -> bool {
         let raft_id = info.member.raft_id;
         info.is_full || self.shares_disk(raft_id) || self.is_beside_data(raft_id)
     }
 
-    /// Returns whether a replica runs again on a disk that got a newer one while it was stopped.
+    /// Returns whether a replica shares its disk with a newer one, created while it was stopped.
     fn shares_disk(&self, raft_id: u64) -> bool {
         let (disk, mut newer) = (self.replicas[&raft_id].disk, self.replicas.range(raft_id + 1..));
         newer.any(|(_, other)| other.state == ReplicaState::Running && other.disk == disk)
@@ -425,8 +446,8 @@ impl LocalNode {
         self.choose_disk(0).map(|disk| Step::AddLearner(disk.id))
     }
 
-    /// Returns a disk without a working replica. It prefers one with room for `bytes`, then
-    /// `metadata_dirs`, and then a drive without a replica.
+    /// Returns a disk without a working replica. Prefers one with free space for `bytes`, then
+    /// `metadata_dirs`, then a physical drive without a replica.
     pub(super) fn choose_disk(&self, bytes: u64) -> Option<&LocalDisk> {
         let working = self.replicas.values().filter(|it| it.state != ReplicaState::Lost);
         let mut taken = Vec::from_iter(working.map(|replica| replica.disk));

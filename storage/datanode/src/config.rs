@@ -8,38 +8,38 @@ use wire::ids::ClusterId;
 /// The settings that a datanode is opened with.
 #[derive(Debug, Clone)]
 pub struct DatanodeConfig {
-    /// The cluster. A disk of another cluster is refused.
+    /// The cluster that this datanode belongs to. A disk from another cluster is rejected.
     pub cluster: ClusterId,
     /// Address of the internal listener, as SCM learns it. None if the datanode serves only its own
     /// process.
     pub address: Option<wire::host::HostPort>,
-    /// The id of its node. None on a single server.
+    /// Id of the node that runs this datanode. None on a single server.
     pub owner: Option<wire::ids::NodeId>,
-    /// Name of this machine, shown to people.
+    /// Name of this machine, for display.
     pub node: String,
     /// The rack of this machine, for placement. Empty if racks do not matter.
     pub rack: String,
-    /// Maximum size of a container in bytes. A block that would end beyond it is refused. Ozone has
-    /// 5 GiB too.
+    /// Maximum size of a container file in bytes. A block that would end beyond it is rejected,
+    /// unless it is the first. The default of 5 GiB is the same as Ozone's.
     pub container_bytes_max: u64,
     /// Number of bytes by which container files grow. 64 MiB keeps metadata writes rare. At most
     /// 1/256 of a small disk.
     pub growth_step: u64,
-    /// Number of bytes left free on the disk. They are for the index, so that deletion works on a
-    /// full disk. At most 1/16 of a small disk.
+    /// Number of bytes that new blocks must leave free, so that the index can still record
+    /// deletions on a full disk. Capped at 1/16 of the disk.
     pub reserve_bytes: u64,
-    /// Whether the reserve also has space for shards, because erasure coding needs space before it
-    /// frees any. Off, because a single disk is never coded.
+    /// Whether the reserve includes space for shards, because conversion to erasure coding needs
+    /// space before it frees any. Off by default, because a single disk is never erasure-coded.
     pub reserves_shard_space: bool,
-    /// Size of the ballast in bytes. 16 MiB is enough for hundreds of deletion
-    /// transactions. At most 1/64 of a small disk.
+    /// Size in bytes of the ballast, a file that is deleted to make space for the index when the
+    /// disk is full. 16 MiB is enough for hundreds of deletion transactions. Capped at 1/64 of the
+    /// disk.
     pub ballast_bytes: u64,
     /// Number of bytes that the index may use for its cache.
     pub index_cache_bytes: usize,
     /// Maximum number of open files of sealed containers.
     pub open_files_max: usize,
-    /// Maximum number of replicas copied from other datanodes at once. SCM orders as many by
-    /// default.
+    /// Maximum number of concurrent copies from other datanodes. The default matches SCM's.
     pub copies_max: usize,
     /// Milliseconds between two updates of the index with new blocks, off the write path. The
     /// first update after an idle period may take five times as long.
@@ -47,10 +47,10 @@ pub struct DatanodeConfig {
     /// Milliseconds between two checkpoints of the index. This limits what must be read again after
     /// a crash.
     pub index_checkpoint_ms: u64,
-    /// Milliseconds within which the scrub reads every block of a disk. 14 days cost a disk of 20
-    /// TB a quarter of its speed at most.
+    /// Milliseconds within which the scrub reads every block of a disk. With the default of 14
+    /// days, the scrub uses at most a quarter of the bandwidth of a 20 TB disk.
     pub scrub_period_ms: u64,
-    /// The registry of the node, in which the workers run.
+    /// The node's worker registry, in which the datanode starts its workers.
     pub workers: Arc<Workers>,
 }
 

@@ -1,8 +1,7 @@
-//! The crate's errors: why a datanode cannot open its disk, and why a block cannot be written,
-//! read or deleted.
+//! The crate's errors: why a datanode cannot open its disk, and why a block operation failed.
 //!
-//! Callers outside get a [`wire::status::Failure`]: what to do, and a message without paths or
-//! internals.
+//! Callers of the block service receive a [`wire::status::Failure`] instead. Its status tells them
+//! how to react, and its message contains no paths.
 
 use std::io;
 
@@ -17,9 +16,9 @@ pub enum OpenError {
     /// Reading or writing the disk failed while it was opened.
     #[error("opening the disk {disk} failed")]
     Io {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
-        /// Why.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -28,7 +27,7 @@ pub enum OpenError {
         "the disk {disk} is in use by another process: stop it first, or choose another directory"
     )]
     Locked {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
     },
     /// The identity file is damaged.
@@ -38,20 +37,20 @@ pub enum OpenError {
          any)"
     )]
     IdentityDamaged {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
     },
-    /// The disk has a format version that this program does not know.
+    /// The disk has a format version that this binary does not support.
     #[error(
         "the disk {disk} has format version {version}, but this binary supports {known}: start a \
          newer version"
     )]
     UnknownVersion {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
         /// The version on the disk.
         version: u32,
-        /// The version this program knows.
+        /// The version that this binary supports.
         known: u32,
     },
     /// The disk belongs to another cluster.
@@ -60,9 +59,9 @@ pub enum OpenError {
          or empty it if its data is no longer needed"
     )]
     WrongCluster {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
-        /// The cluster on the disk.
+        /// The cluster that the disk's identity file specifies.
         found: ClusterId,
         /// The cluster of this datanode.
         expected: ClusterId,
@@ -73,13 +72,13 @@ pub enum OpenError {
          from a backup, or move the container files away to reformat the disk"
     )]
     IdentityMissing {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
     },
     /// There is too little space to open the index.
     #[error("the disk {disk} is full: its index cannot be opened; free some space and start again")]
     Full {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
     },
     /// The index is damaged, and there is too little space for a copy of its intact rows.
@@ -89,22 +88,22 @@ pub enum OpenError {
          the next start then reads all data on the disk to rebuild it"
     )]
     NoSpaceToSalvage {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
         /// The size of the index in MiB.
         needed_mib: u64,
     },
-    /// The index failed.
+    /// The index could not be opened, read or written.
     #[error("the index of the disk {disk} failed: {reason}")]
     Index {
-        /// The disk.
+        /// Name of the disk, usually the path of its directory.
         disk: String,
-        /// What redb said.
+        /// The error message of redb or of the disk.
         reason: String,
     },
 }
 
-/// Why a block operation was not done.
+/// Why a block operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BlockError {
     /// The disk is out of service.
@@ -113,10 +112,10 @@ pub enum BlockError {
     /// The disk has no free space beyond its reserve.
     #[error("the disk is full")]
     DiskFull,
-    /// The disk is out of service, so it takes no new replica.
+    /// The disk is out of service, so it cannot accept a new replica.
     #[error("the disk of this datanode is out of service")]
     NoDisk,
-    /// An input or output error. The disk leaves service.
+    /// An I/O error, which takes the disk out of service.
     #[error("disk I/O failed")]
     Io(#[source] io::Error),
     /// The process can open no more files or has no memory left. Nothing is wrong with the disk.
@@ -131,13 +130,13 @@ pub enum BlockError {
     /// The stored block is damaged.
     #[error("block {0} is damaged: {1}")]
     Corrupt(BlockId, &'static str),
-    /// The replica is damaged, but not in a block that could be named.
+    /// The replica is damaged, but the damage cannot be attributed to one block.
     #[error("the replica of container {0} is damaged: {1}")]
     Damaged(ContainerId, &'static str),
-    /// Too many replicas are requested at once.
+    /// Too many replicas are being fetched concurrently.
     #[error("this datanode has reached its limit of concurrent copies: try again")]
     Overloaded,
-    /// A chunk was damaged on the way here.
+    /// The chunk with this number was corrupted in transit.
     #[error("chunk {0} arrived damaged")]
     ArrivedDamaged(u64),
     /// The block is not here.
@@ -146,10 +145,10 @@ pub enum BlockError {
     /// The container is not here.
     #[error("container {0} is not here")]
     NoContainer(ContainerId),
-    /// The container takes no blocks, or not this one.
+    /// The container accepts no blocks, or rejects this one.
     #[error("container {0} rejected the block: {1}")]
     Refused(ContainerId, &'static str),
-    /// Another write of the same block is under way.
+    /// Another write of the same block is in progress.
     #[error("block {0} is being written")]
     Busy(BlockId),
     /// The request contradicts itself or its data.
@@ -170,7 +169,7 @@ pub enum BlockError {
 }
 
 impl BlockError {
-    /// Returns what the caller should do.
+    /// Returns the status that tells the caller how to react.
     pub fn status(&self) -> Status {
         match self {
             Self::DiskFailed(_) | Self::NoDisk | Self::Io(_) | Self::Index(_) => Status::Internal,
@@ -190,8 +189,8 @@ impl BlockError {
         }
     }
 
-    /// Converts an error of the disk. A full disk and a process that lacks files or memory are told
-    /// from failures.
+    /// Classifies an I/O error as a full disk, a lack of file descriptors or memory, or a disk
+    /// failure.
     pub fn from_io(error: io::Error) -> Self {
         if is_full(&error) {
             Self::DiskFull
@@ -212,7 +211,7 @@ impl From<BlockError> for Failure {
     }
 }
 
-/// Returns whether the error means that there is no space, also because of a quota.
+/// Returns whether the disk is full or a file system quota is exceeded.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,4 +1,11 @@
-//! Stores blocks inside containers on one disk.
+//! The datanode: stores blocks on one disk.
+//!
+//! A *block* is an immutable part of an object. It is checksummed in *chunks* of 64 KiB, and its
+//! *digest* is a checksum over its id, its length and the list of chunk CRCs. Consecutive chunks
+//! that are transferred together form a *run*. Blocks are grouped into *containers*, the unit of
+//! replication. A datanode keeps its replica of a container in one file, where each block occupies
+//! one *extent*. A replica is *sealed* when it stops accepting new blocks. Its *generation*
+//! distinguishes it from earlier replicas of the same container.
 //!
 //! Each module imports only those below it:
 //!
@@ -11,10 +18,10 @@
 //! * `block/`: writing, reading and deleting blocks.
 //! * `disk/`: a disk in service with its containers, group commit, free space and load.
 //! * `index/`: the database that maps blocks to extents.
-//! * [`format`](mod@format): the bytes and names of the files (docs/formats/container.md).
+//! * [`format`](mod@format): the contents and names of the files (docs/formats/container.md).
 //!
-//! Not here: HTTP (`rpc::http` serves any `DatanodeService`), which blocks should live (OM),
-//! what to copy (SCM).
+//! OM decides which blocks are live, SCM decides what to copy where, and `rpc::http` serves a
+//! `DatanodeService` over HTTP.
 
 mod block;
 mod config;

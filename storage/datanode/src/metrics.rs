@@ -10,7 +10,7 @@ pub(crate) struct BlockMetrics {
     blocks_written: Counter,
     written_bytes: Counter,
     blocks_read: Counter,
-    /// Data bytes of blocks that were handed to a client.
+    /// Bytes of block data that were sent to clients.
     pub(crate) read_bytes: Counter,
 }
 
@@ -43,7 +43,7 @@ impl BlockMetrics {
         self.written_bytes.increment(bytes);
     }
 
-    /// Counts a request of a client that reads a block, whole or in part.
+    /// Counts a client's request for a block or a range of it.
     pub(crate) fn block_read(&self) {
         self.blocks_read.increment(1);
     }
@@ -91,7 +91,7 @@ pub(crate) fn copy_failed() {
     counter!("datanode_copies_failed_total").increment(1);
 }
 
-/// Counts blocks that a repair has made whole, and their bytes.
+/// Counts blocks that were completely repaired, and their bytes.
 pub(crate) fn blocks_repaired(count: u64, bytes: u64) {
     counter!("datanode_blocks_repaired_total").increment(count);
     counter!("datanode_repaired_bytes_total").increment(bytes);

@@ -1,26 +1,31 @@
-//! Rewrites replicas. This frees the space of deleted blocks on a disk that cannot punch holes, and
-//! saves a file that somebody has removed while it is still open.
+//! Compacts replicas on file systems that cannot punch holes.
+//!
+//! Deletion normally frees a block's space by hole punching (`block::deletion`). Without that, a
+//! container file with one live block would keep its full size. So once at least half of a sealed
+//! file is dead space, this worker copies the live blocks into a new file on the same disk. The
+//! same procedure rescues a file that was unlinked while the datanode still had it open.
 //!
 //! ```text
-//! live blocks copied to <id>.rewrite -> sealed, synced -> read back
-//!     -> one durable commit: the new rows, and the row `Rewrite` -> renamed to <id>.container
+//! copy the live blocks to <id>.rewrite -> seal, sync -> read back
+//!     -> one durable index commit: the new block rows, and the row `Rewrite`
+//!     -> rename to <id>.container
 //! ```
 //!
-//! The commit decides which file a start keeps (`rewrite_recovery`). The replica keeps its
-//! generation, so SCM takes no part.
+//! The index commit is the commit point. After a crash, `startup::rewrite_recovery` keeps the new
+//! file if that commit is durable, and the old one otherwise. The replica keeps its generation, so
+//! to SCM it is the same replica.
 //!
-//! The new file gets a new [`Container`]. The old one counts as dropped, so deletions and repairs
-//! that still hold it give up and are ordered again. Its readers go on in the old file.
+//! The new file gets a new [`Container`]. The old one is marked as dropped, so deletions and
+//! repairs that still refer to it abort, and SCM orders them again. Reads in progress continue in
+//! the old file.
 //!
-//! Only sealed replicas are rewritten. An open one is reported as full once it is mostly empty, or
-//! so large that a full disk would have no space to rewrite it. SCM then closes it.
+//! Only sealed replicas are rewritten. An open one is reported as full, which makes SCM close it,
+//! when it is mostly dead space or has reached the largest size that a full disk can still rewrite.
 //!
 //! Invariants:
-//! * The old file is replaced only after every live block was read back from the new one.
-//! * A replica with damage or quarantined extents is not rewritten, so no bytes that are left of a
-//!   block are dropped.
-//!
-//! Not here: punching holes (`deletion`), copies to other datanodes (`copy`).
+//! * The old file is replaced only after every live block has been read back from the new one.
+//! * A replica with damage or quarantined extents (see `format::recovery`) is not rewritten,
+//!   because that would discard what remains of a damaged block.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,11 +53,11 @@ use crate::index::{DiskRow, IndexBatch};
 use crate::metrics;
 use crate::startup::rewrite_recovery::{no_rewrite, rewrite_name};
 
-/// The rest between two searches for a replica to rewrite.
+/// How often the worker looks for a replica to rewrite.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The rest after a failure, which may have wasted a whole copy.
+/// The delay after a failure. It is longer, because the failure may have wasted a complete copy.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// A turn begins no further block after this many bytes.
+/// An iteration starts no further block after this many bytes.
 const TURN_BYTES: u64 = 16 << 20;
 /// Minimum number of bytes that the rewrite of a sealed replica must free.
 const FREED_BYTES_MIN: u64 = 1 << 20;
@@ -71,8 +76,8 @@ fn space_needed(state: &ContainerInner) -> u64 {
     state.live_bytes() + state.block_count * ROW_BYTES
 }
 
-/// Returns whether nothing is being added to a replica, and all its bytes that matter are in whole
-/// blocks of the index.
+/// Returns whether no block is being added to a replica, and all its data is in intact, indexed
+/// blocks.
 fn is_rewritable(state: &ContainerInner) -> bool {
     state.is_sealed
         && !state.is_dropped
@@ -113,7 +118,7 @@ impl Worker for Rewriter {
     }
 }
 
-/// Begins a rewrite or takes the next step of the `current` one. Blocking.
+/// Starts a rewrite or runs the next step of the `current` one. Blocking.
 fn take_turn(
     node: &DatanodeContext,
     current: &mut Option<Rewrite>,
@@ -132,7 +137,8 @@ fn take_turn(
         _ => rewrite.install(node).map(|()| Progress { has_more: rewrite.is_committed, ..more(0) }),
     };
 
-    // It is no failure if the replica was dropped, repaired or found damaged meanwhile.
+    // If the replica was dropped, repaired or found damaged meanwhile, abandon the rewrite without
+    // an error.
     if rewrite.is_committed || rewrite.is_unchanged(&rewrite.old.state.lock()) {
         let progress = stepped?;
         *current = (!rewrite.is_committed).then_some(rewrite);
@@ -141,7 +147,7 @@ fn take_turn(
     Ok(Progress::done(0))
 }
 
-/// Returns a replica whose file was removed, if one can be saved now.
+/// Returns a replica whose file was unlinked, if it can be rewritten now.
 fn find_removed(node: &DatanodeContext) -> Option<Arc<Container>> {
     let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
     containers.into_iter().find(|container| {
@@ -157,8 +163,8 @@ fn find_removed(node: &DatanodeContext) -> Option<Arc<Container>> {
     })
 }
 
-/// Has open replicas closed where that is due. Returns the sealed one whose rewrite frees the most,
-/// among those for which there is space.
+/// Marks open replicas as full if they should be closed. Returns the sealed replica whose rewrite
+/// frees the most, among those for which there is enough free space.
 fn pick_candidate(node: &DatanodeContext) -> Option<Arc<Container>> {
     let disk = &node.disk;
     if disk.can_punch || disk.is_failed() {
@@ -196,7 +202,7 @@ struct CopiedBlock {
 /// The rewrite of one replica. Dropping it before its commit removes the new file.
 struct Rewrite {
     old: Arc<Container>,
-    /// Where the old file ended at the beginning. A repair moves that end.
+    /// The end of the old file when the rewrite started. A repair would move it.
     old_end: u64,
     /// The last deletion transaction whose blocks are certainly not in the new file.
     deletion_done: u64,
@@ -204,7 +210,7 @@ struct Rewrite {
     file: Arc<dyn BlockFile>,
     /// Where the next extent of the new file begins.
     end: u64,
-    /// The blocks that remain to be copied, the last one of the old file first.
+    /// The blocks that remain to be copied, in reverse file order.
     to_copy: Vec<LocalId>,
     copied: Vec<CopiedBlock>,
     /// The number of copied blocks that were read back.
@@ -225,7 +231,8 @@ impl Rewrite {
         let mut blocks: Vec<_> = indexed_blocks(&old)?.into_iter().collect();
         blocks.sort_unstable_by_key(|(_, extent)| std::cmp::Reverse(extent.offset));
 
-        // A row that is left of an earlier rewrite would make a start take this file for complete.
+        // Clear any `Rewrite` row left by an earlier rewrite. After a crash, it would make recovery
+        // treat this file as complete.
         {
             let _writer = disk.index_writer.lock();
             disk.flush_index_with(no_rewrite(), true, &[])?;
@@ -281,7 +288,7 @@ impl Rewrite {
         let pinned = self.old.pin(local)?;
         let from = pinned.extent;
         let to = Extent { offset: self.end, size: layout.extent_bytes(from.length), ..from };
-        // Other programs respect no claim.
+        // The space was claimed, but other processes may have filled the disk.
         self.old.disk.check_index_space()?;
 
         let (block, generation) = (self.old.block(local), self.old.header.generation);
@@ -315,7 +322,7 @@ impl Rewrite {
         let seal = encode_seal(&self.old.header, self.end, self.deletion_done);
         self.write(PAGE_BYTES, &[&seal])?;
 
-        // This takes long, and acknowledges no other write. So it does without `Disk::sync`.
+        // Bypass the lock of `Disk::sync`: this sync takes long, and no client write depends on it.
         if let Err(error) = self.file.sync_all().and_then(|()| disk.io.sync_names()) {
             disk.fail("sync a rewritten container", &error);
             return Err(BlockError::DiskFailed(id));
@@ -357,8 +364,8 @@ impl Rewrite {
         Ok(())
     }
 
-    /// Puts the new file in the place of the old one. Does nothing while the replica is being sent
-    /// to another datanode, or if it has changed.
+    /// Replaces the old file with the new one. Does nothing if the replica is being sent to another
+    /// datanode, or has changed.
     fn install(&mut self, node: &DatanodeContext) -> Result<(), BlockError> {
         let old = self.old.clone();
         let (id, disk) = (old.id(), &old.disk);
@@ -411,7 +418,7 @@ impl Rewrite {
             ..IndexBatch::default()
         };
         if let Err(error) = disk.flush_index_with(batch, true, &[]) {
-            // Either nothing was committed, or the disk has failed and its next start decides.
+            // Either nothing was committed, or the disk has failed and recovery will decide.
             if !disk.is_failed() {
                 let mut state = old.state.lock();
                 (state.is_dropped, state.replaced) = (false, None);
@@ -421,7 +428,8 @@ impl Rewrite {
         self.is_committed = true;
         wire::failpoint::hit("datanode_rewrite_indexed");
 
-        // After any error the file's name is unknown, and only a start can complete the rewrite.
+        // After an error it is unknown which name the file has, so only recovery can complete the
+        // rewrite.
         let named = disk.io.rename(&rewrite_name(id), &file_name(id));
         if let Err(error) = named.and_then(|()| disk.io.sync_names()) {
             disk.lose("name a rewritten container", &error);

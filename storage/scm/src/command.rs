@@ -1,8 +1,8 @@
-//! The commands in SCM's Raft log. Variants are logged by name. Fields are only appended, never
-//! reordered or removed.
+//! The commands in SCM's Raft log.
 //!
-//! Every random choice and the proposer's time are in the command, so that applying it is pure.
-//! A field `group` names the OM group that has asked for the command.
+//! Variants are serialized by name, so they must not be renamed. Fields may only be appended. A
+//! command carries the proposer's time and every random choice, so that applying it is
+//! deterministic. A `group` field identifies the OM group that requested the command.
 
 use serde::{Deserialize, Serialize};
 use wire::clock::UnixMs;
@@ -24,23 +24,22 @@ pub(crate) enum Command {
     GrantLease(GrantLease),
     /// Removes leases whose end OM has logged.
     ReturnLeases(ReturnLeases),
-    /// Closes containers, so that they take no more leases.
+    /// Moves containers from OPEN to CLOSING, after which they get no more leases.
     CloseContainers(CloseContainers),
     /// Marks a container CLOSED, because its replicas have reported that they are sealed.
     SealContainer(SealContainer),
     /// Logs a part of OM's batch of freed blocks.
     LogDeletions(LogDeletions),
-    /// Removes deletions that all replicas have reported as durable.
+    /// Purges the deletion transactions that all replicas have durably applied.
     PassDeletions(PassDeletions),
     /// Records a datanode that has registered.
     RegisterDatanode(RegisterDatanode),
-    /// Adds a token key.
     AddTokenKey(AddTokenKey),
     /// Deletes a container that OM has declared empty.
     RetireContainer(RetireContainer),
     /// Invalidates replicas that have missed something, or may have.
     InvalidateReplicas(InvalidateReplicas),
-    /// Begins to copy a replica.
+    /// Adds a COPYING replica, which starts a copy.
     BeginCopy(BeginCopy),
     /// Makes a verified copy VALID.
     EndCopy(EndCopy),
@@ -54,18 +53,18 @@ pub(crate) enum Command {
     SetDatanode(SetDatanode),
     /// Removes a datanode that will not return.
     ForgetDatanode(ForgetDatanode),
-    /// Lists what a datanode has of a container as INVALID, so that it is not deleted without a
-    /// read-back.
+    /// Records a datanode's file of a container as an INVALID replica, so that it is not deleted
+    /// without a read-back.
     KeepReplica(KeepReplica),
     /// Makes an INVALID replica VALID, because it has the last copy of a block.
     ReinstateReplica(ReinstateReplica),
-    /// Follows a clock that was set back to this time.
+    /// Resets the state machine's time after the wall clock was set back.
     SetClockBack(UnixMs),
     /// Pauses or resumes a background worker in all processes.
     PauseWorker(PauseWorker),
-    /// Lists replicas that are newer than the rows of a restored backup.
+    /// Records replicas that are newer than the rows of a restored backup.
     AdoptReplicas(AdoptReplicas),
-    /// Lets deletions and moves go on after a restore.
+    /// Allows deletions and moves to resume after a restore.
     ConfirmRestore,
     /// Asks all disks for a scrub, at this time.
     StartScrub(UnixMs),
@@ -73,19 +72,20 @@ pub(crate) enum Command {
     SetFailureDomain(SetFailureDomain),
     /// Sets the cluster's erasure code.
     SetCoding(CodingPolicy),
-    /// Begins to build the shards of a new container from a sealed one.
+    /// Starts converting a sealed container to a new, erasure-coded container.
     BeginCoding(BeginCoding),
-    /// Lets a container serve whose shards are built, and deletes the one that they were built from.
+    /// Completes a conversion: the new container serves the blocks, and the source replicas are
+    /// deleted.
     EndCoding(EndCoding),
-    /// Lets a container on STANDBY serve, and puts the one that did so on STANDBY.
+    /// Makes a STANDBY container the serving one, and puts the previous one on STANDBY.
     ActivateContainer(ContainerId),
     /// Deletes the replicas of a container on STANDBY.
     DiscardStandby(ContainerId),
-    /// Begins to decode a shard from the others.
+    /// Starts reconstructing a shard from the other shards.
     RebuildShard(RebuildShard),
     /// [`Self::PassDeletions`] for several containers.
     PassManyDeletions(Vec<PassDeletions>),
-    /// Takes one step to follow the recovery of an OM group other than 0.
+    /// Performs one step of handling the recovery of an OM group other than group 0.
     BeginOmEra(BeginOmEra),
     /// Creates or updates the record of a node.
     RegisterNode(RegisterNode),
@@ -113,12 +113,12 @@ pub(crate) struct BeginOmEra {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BeginCoding {
-    /// The container that serves now.
+    /// The source: the container that currently serves the blocks.
     pub(crate) container: ContainerId,
     pub(crate) code: ErasureCode,
     /// One datanode for each shard.
     pub(crate) members: Vec<DatanodeId>,
-    /// The deletion transaction that all its readable replicas have done.
+    /// The last deletion transaction, which all readable replicas of the source have applied.
     pub(crate) last_deletion: u64,
     pub(crate) now_ms: UnixMs,
 }
@@ -256,7 +256,7 @@ pub(crate) struct EndCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeepReplica {
     pub(crate) container: ContainerId,
-    /// A copy that is given up, or a replica that has no row.
+    /// An abandoned copy, or a replica that has no row.
     pub(crate) replica: (DatanodeId, Generation),
     /// Its shard number.
     #[serde(default, skip_serializing_if = "is_first")]
@@ -294,8 +294,8 @@ pub(crate) struct SetDatanode {
     pub(crate) datanode: DatanodeId,
     pub(crate) operational: OperationalState,
     pub(crate) maintenance_until_ms: Option<UnixMs>,
-    /// Refuses the command if fewer other datanodes are in service, because the check before
-    /// counted on them.
+    /// The command is rejected if fewer other datanodes are in service, because the leader's safety
+    /// check relied on this many.
     #[serde(default)]
     pub(crate) others_in_service: Option<u64>,
 }
@@ -303,8 +303,8 @@ pub(crate) struct SetDatanode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForgetDatanode {
     pub(crate) datanode: DatanodeId,
-    /// Containers that lose their replica there. The datanode's row goes with the command that
-    /// `is_last`.
+    /// Containers that lose their replica on this datanode. The datanode's own row is deleted by
+    /// the command with `is_last`.
     pub(crate) containers: Vec<ContainerId>,
     pub(crate) is_last: bool,
 }
@@ -335,7 +335,8 @@ pub(crate) struct AddTokenKey {
     #[serde(with = "serde_bytes")]
     pub(crate) secret: [u8; 32],
     pub(crate) expires_ms: UnixMs,
-    /// The key is added only if this is still the newest one, so that two workers do not add two.
+    /// The id of the newest key that the proposer saw. The command has no effect if another key was
+    /// added since, so concurrent proposals add only one.
     pub(crate) after: u32,
     pub(crate) now_ms: UnixMs,
 }
@@ -351,12 +352,10 @@ impl std::fmt::Debug for AddTokenKey {
 }
 
 impl Command {
-    /// Returns the bytes that are logged.
     pub(crate) fn encode(&self) -> Vec<u8> {
         message_pack::encode(self)
     }
 
-    /// Decodes a command.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, message_pack::Error> {
         message_pack::decode(bytes)
     }

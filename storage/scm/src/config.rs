@@ -1,4 +1,4 @@
-//! The settings of the Storage Container Manager, with the reason for each default.
+//! SCM's configuration, with the reason for each default.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,65 +8,75 @@ use platform::worker::Workers;
 use wire::ids::ClusterId;
 use wire::limits::{BLOCK_BYTES_MAX, BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 
-/// The settings of an SCM.
+/// Configuration of one SCM replica. `ScmConfig::new` returns the defaults.
 #[derive(Debug, Clone)]
 pub struct ScmConfig {
-    /// The directory of its log and state.
+    /// Directory of the Raft log and the state file. Ignored if `disk` is set.
     pub dir: PathBuf,
     /// A disk to use in place of `dir`, for simulated machines.
     pub disk: Option<Arc<dyn DiskIo>>,
     /// This replica's identity and peers in SCM's Raft group.
     pub replica: consensus::ReplicaConfig,
-    /// The registry of the node, in which the workers run.
+    /// The node's worker registry, in which SCM runs its background workers.
     pub workers: Arc<Workers>,
-    /// The id of the cluster. Datanodes of other clusters are refused.
+    /// The cluster that this SCM belongs to. Datanodes of other clusters cannot register.
     pub cluster: ClusterId,
-    /// Containers are closed when they are nearly this long. Datanodes have the same setting. 5 GiB
-    /// as in Ozone, so that copying a container takes a minute on a 1 Gbit/s link.
+    /// Maximum container size in bytes. A container is closed shortly before it reaches this size.
+    /// Datanodes have the same setting. Default: 5 GiB as in Ozone, so that copying a container
+    /// takes about a minute on a 1 Gbit/s link.
     pub container_bytes_max: u64,
-    /// Number of open containers per replication type before leases share them. 1, because busy
-    /// gateways ask for more.
+    /// Number of open containers per replication type that are created before leases share one.
+    /// Must be at least 1. Default: 1, because busy gateways request more.
     pub open_containers: usize,
-    /// Maximum number of open containers per replication type. Beyond it, the fullest is closed.
-    /// 16, or two for each disk if that is more.
+    /// Limit on open containers per replication type and OM group. At the limit, opening another
+    /// closes the fullest. The effective limit is at least two per writable disk, counting up to
+    /// 256 disks. Must be at least `open_containers`. Default: 16.
     pub open_containers_max: usize,
-    /// Interval of the datanodes' heartbeats. 1 s, so that a dead node is noticed within
-    /// `write_silence_ms`.
+    /// Interval between a datanode's heartbeats. Must not be 0. Default: 1 s, so that a failed node
+    /// is detected within `write_silence_ms`.
     pub heartbeat_interval_ms: u64,
-    /// A datanode silent for this long gets no new writes. 5 s.
+    /// A datanode that is silent for this long receives no new writes. Default: 5 s.
     pub write_silence_ms: u64,
-    /// A datanode silent for this long is stale. 15 s.
+    /// A datanode that is silent for this long is stale. Must not exceed `dead_silence_ms`.
+    /// Default: 15 s.
     pub stale_silence_ms: u64,
-    /// A datanode silent for this long is dead, and its open containers are closed. 60 s.
+    /// A datanode that is silent for this long is dead, and its open containers are closed.
+    /// Default: 60 s.
     pub dead_silence_ms: u64,
-    /// How long to wait before a dead node's replica is replaced, if its container has others. 5
-    /// min, because most nodes that die are back after a restart.
+    /// Delay between declaring a datanode dead and replacing its replicas. It does not apply to
+    /// containers that cannot tolerate another loss. Default: 5 min, because most dead nodes return
+    /// after a restart.
     pub repair_delay_ms: u64,
-    /// Maximum number of copies that one disk takes part in, as source or target. 4.
+    /// Maximum number of concurrent copies per disk, as source or target. Must be at least 1.
+    /// Default: 4.
     pub repair_copies_max: usize,
-    /// Bytes per second that the copies of one disk may use together, 0 for no limit. 128 MiB is a
-    /// tenth of a 10 Gbit/s link, which leaves the rest for users.
+    /// Total bandwidth of the copies of one disk in bytes per second, or 0 for no limit. Default:
+    /// 128 MiB/s, a tenth of a 10 Gbit/s link, which leaves the rest for clients.
     pub repair_bandwidth: u64,
-    /// A copy without progress for this long is given up. 2 min: datanodes give up a silent source
-    /// after 30 s.
+    /// A copy that makes no progress for this long is abandoned. Default: 2 min. Datanodes time out
+    /// on a silent source after 30 s.
     pub copy_silence_ms: u64,
-    /// Number of healthy replicas that a container keeps elsewhere while a node is in maintenance
-    /// (at most its target). 2, so that one more may fail meanwhile.
+    /// Number of healthy replicas that a container keeps on other datanodes during maintenance,
+    /// capped at its replication factor. Default: 2, so that one more failure is tolerated.
     pub maintenance_replicas: usize,
-    /// How long a closed container keeps its replicas before it is erasure-coded, unless space is
-    /// short. 1 h, because much data is deleted soon after it was written.
+    /// How long a closed container stays replicated before it is erasure-coded, unless space is
+    /// low. Default: 1 h, because much data is deleted soon after it is written.
     pub coding_delay_ms: u64,
-    /// Number of nodes with which a new store is started. Its erasure code is not recorded before
-    /// their disks have registered. Only the value at the first start counts. 1.
+    /// Number of nodes with which a new cluster is started. The automatic erasure code is not
+    /// recorded until their disks have registered. Only the value at the first start is used.
+    /// Default: 1.
     pub initial_nodes: usize,
-    /// Maximum number of containers evaluated in one step. 512 take about 10 ms, and heartbeats
-    /// wait meanwhile. The audit evaluates half as many in each heartbeat interval.
+    /// Maximum number of containers evaluated in one step, during which heartbeats are blocked. The
+    /// background audit evaluates half as many per heartbeat interval. Default: 512, which take
+    /// about 10 ms.
     pub scan_batch_size: usize,
-    /// Interval between new block token keys. 24 h, so that a stolen key is not useful for long.
+    /// Rotation interval of the block token key. Must not be 0. Default: 24 h, which limits the use
+    /// of a stolen key.
     pub token_key_rotation_ms: u64,
-    /// Size of a log segment. 16 MiB, because SCM logs little.
+    /// Size of a Raft log segment. Default: 16 MiB, because SCM writes few log entries.
     pub log_segment_bytes: u64,
-    /// Memory for state pages. 16 MiB holds the containers of a petabyte.
+    /// Size of the page cache for the state file. Default: 16 MiB, which holds the container rows
+    /// for a petabyte of data.
     pub cache_bytes: usize,
 }
 
@@ -114,6 +124,6 @@ impl ScmConfig {
     }
 }
 
-/// OM gets a new key this long after the datanodes do, so that none of them meets a token it cannot
-/// check.
+/// Delay between sending a new token key to the datanodes and sending it to OM, so that no datanode
+/// receives a token that it cannot verify.
 pub(crate) const TOKEN_KEY_PUBLISH_MS: u64 = 60_000;

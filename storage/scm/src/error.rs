@@ -1,4 +1,4 @@
-//! The crate's errors. `ScmError` is for the operator who starts SCM. Callers get a
+//! SCM's errors. `ScmError` reports startup failures to the operator. RPC callers receive a
 //! `wire::status::Failure`.
 
 use consensus::{ProposeError, ReadError};
@@ -8,18 +8,17 @@ use wire::status::{Failure, Status};
 /// SCM could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ScmError {
-    /// The replicated group could not be opened. Says what the operator can do.
+    /// The Raft group could not be opened. The source error says what the operator can do.
     #[error("cannot open the container manager")]
     Open(#[from] consensus::OpenError),
-    /// The settings contradict one another.
+    /// A setting is out of range or conflicts with another. The message identifies it.
     #[error("scm settings: {0}")]
     Config(&'static str),
-    /// Opening panicked. The log has the panic.
+    /// The thread that opens the Raft group panicked. The panic message is in the process log.
     #[error("opening the container manager panicked")]
     Died,
 }
 
-/// Converts the error of a proposal for its caller.
 pub(crate) fn propose_failure(error: ProposeError) -> Failure {
     let status = match &error {
         ProposeError::NotLeader { .. } => Status::NotLeader,
@@ -35,7 +34,6 @@ pub(crate) fn propose_failure(error: ProposeError) -> Failure {
     Failure::new(status, format!("scm: {error}"))
 }
 
-/// Converts the error of a read for its caller.
 pub(crate) fn read_failure(error: ReadError) -> Failure {
     match error {
         ReadError::NotLeader { .. } => Failure::new(Status::NotLeader, format!("scm: {error}")),
@@ -47,7 +45,6 @@ pub(crate) fn read_failure(error: ReadError) -> Failure {
     }
 }
 
-/// Converts the error of a row for the caller.
 #[allow(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
 pub(crate) fn store_failure(error: StoreError) -> Failure {
     Failure::new(error.status(), format!("scm: {error}"))

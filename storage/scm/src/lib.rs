@@ -1,4 +1,14 @@
-//! The Storage Container Manager: containers, datanodes, leases, deletion transactions.
+//! The Storage Container Manager (SCM) decides where data is stored and keeps it redundant.
+//!
+//! Object data is split into blocks. Tracking every block centrally would not scale, so blocks are
+//! grouped into *containers* (5 GiB by default), and SCM tracks only those. A container has one or
+//! three replicas, or it is erasure-coded into *shards*. Each replica or shard is on a *datanode*,
+//! which is one data disk. The Ozone Manager (OM) owns the namespace, and only OM knows which
+//! blocks are in use.
+//!
+//! SCM leases ranges of block ids to OM, forwards OM's deletions to the datanodes, and replaces
+//! lost replicas. It controls the datanodes through *orders*, which it returns in heartbeat
+//! responses. This is distinct from *commands*, which are the entries of SCM's own Raft log.
 //!
 //! ```text
 //!   OM, operators --calls------+
@@ -8,20 +18,18 @@
 //!      orders <---------------+  +-- fleet (memory of one term: when datanodes reported, and what)
 //! ```
 //!
-//! Each module imports only those below it, and `cargo xtask tidy` refuses a cycle:
+//! Each module imports only those below it, and `cargo xtask tidy` rejects cycles:
 //!
-//! * `server/`: calls from OM, datanodes and operators, and the leader's workers. Only this module
-//!   waits, reads the clock and proposes commands.
-//! * `orders`: what a datanode is told in the answer to its heartbeat.
-//! * `replication/`: the planner that says what a container needs, and the queue that begins it.
-//! * `deletion/`: deletion transactions, orphans, and containers that may be empty.
-//! * `containers/`: which replicas of a container count, leases, and closing.
-//! * `placement/`: which datanodes get a new container, and which erasure code applies.
-//! * `nodes/`: liveness, reports, and the states that operators set.
-//! * `state/`: the state machine. `command` is what its log holds, `schema` has its tables, and
+//! * `server/`: RPC handlers for OM, datanodes and operators, and the leader's workers. Only this
+//!   module waits, reads the clock and proposes commands.
+//! * `orders`: builds the orders in a heartbeat response.
+//! * `replication/`: the planner, which determines what a container needs, and the task queue.
+//! * `deletion/`: deletion transactions, orphaned blocks, and containers that may be empty.
+//! * `containers/`: replica health, lease allocation, and closing of containers.
+//! * `placement/`: the choice of datanodes for a new container, and of the erasure code.
+//! * `nodes/`: datanode liveness, reports, and the states that operators set.
+//! * `state/`: the Raft state machine. `command` defines its log entries, `schema` its tables, and
 //!   `topology` counts failure domains.
-//!
-//! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
 
 mod command;
 mod config;

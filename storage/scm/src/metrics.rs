@@ -7,7 +7,7 @@ pub(crate) fn lease_granted() {
     counter!("scm_lease_grants_total").increment(1);
 }
 
-/// Requests for a lease that were refused for lack of datanodes or disk space.
+/// Lease requests rejected for lack of datanodes or disk space.
 pub(crate) fn lease_refused() {
     counter!("scm_lease_refusals_total").increment(1);
 }
@@ -17,8 +17,8 @@ pub(crate) fn deletions_logged(blocks: usize) {
     counter!("scm_deletion_blocks_total").increment(blocks as u64);
 }
 
-/// Changes of containers that only the audit noticed. Each shows a bug, and has delayed a repair or
-/// the status.
+/// Container changes that only the background audit detected. Each one indicates a bug that delayed
+/// a repair or a status update.
 pub(crate) fn audit_finding() {
     counter!("scm_audit_findings_total").increment(1);
 }
@@ -28,7 +28,7 @@ pub(crate) fn containers_located(count: usize) {
     counter!("scm_locations_total").increment(count as u64);
 }
 
-/// Heartbeats answered.
+/// Heartbeats handled.
 pub(crate) fn heartbeat() {
     counter!("scm_heartbeats_total").increment(1);
 }

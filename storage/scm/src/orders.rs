@@ -1,22 +1,25 @@
-//! Orders to datanodes: seal, delete blocks, copy, repair, read back, drop.
+//! Builds the orders in a heartbeat response: seal, delete blocks, copy, repair, read back and
+//! drop.
 //!
-//! Every order follows from logged rows that no later command takes back. A CLOSING container never
-//! opens again, a deletion transaction stays, a DELETING replica never changes its state, a
-//! generation is never given twice. So orders of a leader that has lost its quorum and reads old
-//! rows do no harm. Datanodes still refuse them once they know a later term. An order is repeated
-//! until a report shows its effect. Only a recovery takes deletions back (`state::om_era`).
+//! A quorum read for every heartbeat would be expensive, so orders are derived from this SCM's
+//! local rows. A deposed leader may therefore send orders based on outdated rows. This is safe
+//! because orders follow from logged facts that no later command reverses: a CLOSING container
+//! never reopens, a logged deletion is final, a DELETING replica never changes state, and a
+//! generation (which identifies one copy of a container) is never reused. Only the recovery of an
+//! OM group cancels deletions (`state::om_era`). In addition, datanodes reject orders from an
+//! earlier term than the latest that they know.
 //!
-//! A heartbeat looks only at the containers that its datanode is due an order for. They take turns.
+//! An order is repeated until a report shows its effect, so lost responses and leader changes need
+//! no special handling. A heartbeat checks only the containers with a pending order for its
+//! datanode, in round-robin order.
 //!
 //! Invariants:
-//! * A replica is dropped only if it is logged as DELETING, or if the rows prove that it does not
-//!   belong to its container: the container is known, the generation was given, and the replica is
-//!   not listed. If such a replica can be read and its container is in use, it is listed as INVALID
-//!   instead.
-//! * A drop removes everything up to its generation, so none is ordered that would remove a replica
-//!   that is kept.
-//!
-//! Not here: deciding what becomes of replicas (`replication`).
+//! * A replica is dropped only if it is logged as DELETING, or if the rows prove that it is a
+//!   *stray*: its container is known and its generation was assigned, but the container's row does
+//!   not list it. Unless the container is retired, a readable stray is not dropped, but added to
+//!   the row as INVALID.
+//! * A drop removes all generations up to the specified one, so it is never ordered if that would
+//!   remove a replica that must be kept.
 
 use store::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};
@@ -39,20 +42,20 @@ use crate::replication::unlisted::keep_unlisted;
 use crate::schema::{ContainerRow, META, ReplicaRow, ReplicaState, container, load, meta};
 use crate::state::{address, location, serving};
 
-/// Maximum number of containers that a heartbeat looks at for one class of orders.
+/// Maximum number of containers that a heartbeat checks per class of orders.
 const HEARTBEAT_VISITS_MAX: usize = 128;
 /// Maximum number of orders sent to a datanode per heartbeat, besides deletion transactions.
 const HEARTBEAT_ORDERS_MAX: usize = 64;
-/// Maximum number of replicas that one heartbeat has listed. Each takes a command.
+/// Maximum number of unlisted replicas that one heartbeat adds to the rows. Each needs a command.
 const HEARTBEAT_UNLISTED_MAX: usize = 32;
 
-/// What one answer to a datanode contains.
+/// The orders for one heartbeat response, and the bookkeeping that results from them.
 #[derive(Debug, Default)]
 pub(crate) struct DatanodeOrders {
     pub(crate) commands: Vec<DatanodeCommand>,
     /// Commands for replicas that the rows do not list. The caller proposes them.
     pub(crate) unlisted: Vec<Command>,
-    /// The containers that were looked at. The caller records them in the `Activity`.
+    /// The containers that were checked. The caller records them in the `Activity`.
     pub(crate) visits: Vec<OrderVisit>,
     /// Reported replicas that need no further check.
     cleared: Vec<StoredReplicaId>,
@@ -71,7 +74,6 @@ pub(crate) struct OrderWriter<'a, R> {
     /// The key that signs permissions to copy.
     pub(crate) key: Option<&'a TokenKey>,
     pub(crate) datanode: DatanodeId,
-    /// Empty at first.
     pub(crate) orders: DatanodeOrders,
 }
 
@@ -92,7 +94,8 @@ impl<R: Rows> OrderWriter<'_, R> {
         Ok(self.orders)
     }
 
-    /// Returns the row of a container, if the datanode is still due an order of a class in it.
+    /// Returns a container's row and this datanode's replica, if an order of this class is still
+    /// pending for it.
     fn visit(
         &mut self,
         class: OrderClass,
@@ -155,8 +158,8 @@ impl<R: Rows> OrderWriter<'_, R> {
             if budget.is_spent() {
                 break;
             }
-            // In order and without gaps, because the datanode records only the last one. So nothing
-            // more is sent until what was sent is done, or its answer counts as lost.
+            // Transactions must arrive in order and without gaps, because the datanode records only
+            // the last number. Send no more until the previous ones are applied or have timed out.
             if node.awaits_deletion(id, cluster.now_ns) {
                 self.orders.visits.push((class, id, true));
             } else if let Some((row, replica)) = self.visit(class, id)?
@@ -322,8 +325,8 @@ impl<R: Rows> OrderWriter<'_, R> {
 
             let there = row.on(datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
-            // A replica stays unchecked until it is sealed. Its container may be closed while it is
-            // away, and it does not report again when it is back.
+            // A replica stays unchecked until it is sealed. Its container may be closed while its
+            // datanode is offline, and the replica is not reported again when the datanode returns.
             if let Some(replica) = there.filter(|_| is_ours)
                 && replica.state == ReplicaState::Valid
                 && self
@@ -344,8 +347,8 @@ impl<R: Rows> OrderWriter<'_, R> {
                 continue;
             }
             if row.kept_on(datanode).is_some() {
-                // This is what a copy is to replace, or the report of a failed copy. It goes with
-                // the listed replica.
+                // This is the replica that a copy will replace, or the report of a failed copy. It
+                // is removed together with the listed replica.
                 self.orders.cleared.push(replica_id);
                 continue;
             }
@@ -383,7 +386,7 @@ impl<R: Rows> OrderWriter<'_, R> {
         Ok(())
     }
 
-    /// Whether the answer has room for an order, and it was not sent just now.
+    /// Whether the response has space for another order, and this order was not sent recently.
     fn may_order(&self, replica_id: StoredReplicaId, kind: OrderKind) -> bool {
         let node = self.cluster.fleet.node(self.datanode);
         self.orders.commands.len() < HEARTBEAT_ORDERS_MAX
@@ -401,7 +404,7 @@ impl<R: Rows> OrderWriter<'_, R> {
     }
 }
 
-/// Records what was sent to a datanode, so that it is not repeated at once.
+/// Records what was sent to a datanode, so that it is not repeated immediately.
 pub(crate) fn note_orders(
     fleet: &mut Fleet,
     datanode: DatanodeId,

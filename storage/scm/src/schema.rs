@@ -1,9 +1,8 @@
-//! Tables, row keys and rows of SCM's state. They are a stored format, see docs/formats/scm.md.
+//! The tables, row keys and rows of SCM's state machine. This is an on-disk format, specified in
+//! docs/formats/scm.md.
 //!
-//! Rows are MessagePack arrays. Fields are only ever appended, with `#[serde(default)]`. Row keys
-//! are big-endian.
-//!
-//! Not here: what changes them (`state`).
+//! Rows are MessagePack arrays, so new fields must be appended and have `#[serde(default)]`.
+//! Numbers in row keys are big-endian. Only `state` modifies rows.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -22,17 +21,17 @@ use wire::storage::erasure::{CodeChoice, ErasureCode};
 pub(crate) const META: Table = Table::new(0, "meta");
 /// Containers by id.
 pub(crate) const CONTAINER: Table = Table::new(1, "container");
-/// Ids of containers that are OPEN or CLOSING, which the regular work looks at.
+/// Ids of OPEN and CLOSING containers, so that the leader finds them without a full scan.
 pub(crate) const ACTIVE: Table = Table::new(2, "active");
 /// Datanodes by id.
 pub(crate) const DATANODE: Table = Table::new(3, "datanode");
-/// Legacy rows, which are only read: the pipelines that old leases refer to, by id.
+/// Pipelines by id. Read-only: only legacy leases refer to these rows.
 pub(crate) const PIPELINE: Table = Table::new(4, "pipeline");
 /// Leases not yet returned, by id.
 pub(crate) const LEASE: Table = Table::new(5, "lease");
 /// OM's request number -> lease id, until the lease is returned. See [`group_key`].
 pub(crate) const REQUEST: Table = Table::new(6, "request");
-/// Deletion transactions that some replica has not done, by (container, transaction).
+/// Deletion transactions that some replica has not applied yet, by (container, transaction).
 pub(crate) const DELETION: Table = Table::new(7, "deletion");
 /// Block token keys by id.
 pub(crate) const TOKEN_KEY: Table = Table::new(8, "token_key");
@@ -40,7 +39,7 @@ pub(crate) const TOKEN_KEY: Table = Table::new(8, "token_key");
 /// Ids of containers with a COPYING or DELETING replica. The stored name is part of the format.
 pub(crate) const REPLICATING: Table = Table::new(9, "tended");
 
-/// The ids of leaders and eras, which consensus keeps.
+/// The ids of leaders and of eras (the periods between recoveries). Maintained by `consensus`.
 pub(crate) const HISTORY: Table =
     Table::new(10, "history").since(wire::cluster::upgrade::FeatureLevel::V0_4);
 
@@ -66,13 +65,13 @@ pub const TABLES: &[Table] = &[
 
 /// Names of the rows in [`META`].
 pub(crate) mod meta {
-    /// The last container number given. All OM groups share the numbers.
+    /// The last container number allocated. All OM groups share the numbers.
     pub(crate) const LAST_CONTAINER: &[u8] = b"last_container";
-    /// The last pipeline id given.
+    /// The last pipeline id allocated.
     pub(crate) const LAST_PIPELINE: &[u8] = b"last_pipeline";
-    /// The last lease id given.
+    /// The last lease id allocated.
     pub(crate) const LAST_LEASE: &[u8] = b"last_lease";
-    /// The last token key id given.
+    /// The last token key id allocated.
     pub(crate) const LAST_TOKEN_KEY: &[u8] = b"last_token_key";
     /// The time of the last command that carried one. The state's time never goes back.
     pub(crate) const CLOCK: &[u8] = b"clock";
@@ -86,11 +85,12 @@ pub(crate) mod meta {
     pub(crate) const PAUSED_WORKERS: &[u8] = b"paused_workers";
     /// The last restore from a backup. The row is absent if there was none.
     pub(crate) const RESTORE: &[u8] = b"restore";
-    /// The failure domain. While the row is absent, it is the disk and may rise by itself.
+    /// The failure domain. While the row is absent, it is the disk, and SCM may raise it
+    /// automatically.
     pub(crate) const FAILURE_DOMAIN: &[u8] = b"failure_domain";
-    /// What an operator has chosen about erasure coding. While the row is absent, that is `auto`.
+    /// The operator's erasure coding policy. An absent row means `auto`.
     pub(crate) const CODING: &[u8] = b"coding";
-    /// How far the store has formed. The row is absent below feature level 6.
+    /// The formation phase (see `server::formation`). The row is absent below feature level 6.
     pub(crate) const FORMATION: &[u8] = b"formation";
 }
 
@@ -130,21 +130,22 @@ pub(crate) struct ContainerRow {
     pub(crate) state: ContainerState,
     pub(crate) replication: Replication,
     pub(crate) pipeline: PipelineId,
-    /// The generation that writers of the open container name.
+    /// The replica generation that writers specify while the container is open.
     pub(crate) generation: Generation,
     pub(crate) created_ms: UnixMs,
     /// The first local id that was never granted.
     pub(crate) next_local: LocalId,
-    /// The number of the last deletion transaction logged; 0 if none.
+    /// The number of the last logged deletion transaction, or 0 if there is none.
     pub(crate) last_deletion: u64,
-    /// All replicas have done the transactions up to this one. One that reports less has only lost
-    /// its index.
+    /// Deletion transactions up to this number were applied by all replicas and have been purged. A
+    /// replica that reports a lower number has only lost its index.
     pub(crate) purged_deletion: u64,
     pub(crate) replicas: Vec<ReplicaRow>,
     /// When it left OPEN; 0 while it is open.
     #[serde(default)]
     pub(crate) closing_ms: UnixMs,
-    /// The highest generation given to a replica of this container; none is ever given again.
+    /// The highest generation assigned to a replica of this container. Generations are never
+    /// reused.
     #[serde(default)]
     pub(crate) last_generation: Generation,
     #[serde(default, skip_serializing_if = "CodingLinks::is_empty")]
@@ -154,7 +155,7 @@ pub(crate) struct ContainerRow {
 /// How a container is related to those that hold the same blocks (see `state::coding`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CodingLinks {
-    /// The container that the ids of its blocks name, if that is another one.
+    /// The container id that appears in its block ids, if that is not its own.
     pub(crate) origin: Option<ContainerId>,
     /// The containers of which this one is the origin, except discarded ones.
     pub(crate) coded: Vec<ContainerId>,
@@ -166,18 +167,19 @@ impl CodingLinks {
     }
 }
 
-/// What an operator has chosen about erasure coding.
+/// The operator's erasure coding policy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CodingPolicy {
     pub(crate) choice: CodeChoice,
-    /// The code that the choice meant then. Coded containers are converted only to this one, so
-    /// that a cluster that grows does not rewrite all its data unasked.
+    /// The code that `choice` resolved to when it was set. Containers that are already coded are
+    /// converted only to this code, so that growing a cluster does not rewrite all its data.
     pub(crate) code: Option<ErasureCode>,
-    /// When it was chosen. Containers that existed then do not wait to be coded.
+    /// When the policy was set. Containers that existed at that time skip the coding delay.
     pub(crate) set_ms: UnixMs,
 }
 
-/// How far a new store has formed. Until that has ended, the code of `auto` follows the disks.
+/// The formation phase of a new cluster. Until it has ended, the code that `auto` selects changes
+/// with the number of disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Formation {
     /// The store was started with this many nodes, and some of their disks have not registered.
@@ -191,15 +193,15 @@ pub(crate) enum Formation {
 /// The state that operators have set for a datanode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum OperationalState {
-    /// Takes writes.
+    /// Accepts writes.
     InService,
-    /// Is being emptied.
+    /// Its replicas are being moved to other datanodes.
     Decommissioning,
     /// Is empty and may be switched off.
     Decommissioned,
-    /// Is away for a while. Its replicas are not replaced.
+    /// Is temporarily offline. Its replicas are not replaced while enough others are in service.
     Maintenance,
-    /// Is about to be away. Its containers are being made safe without it.
+    /// Is waiting until its containers have enough replicas elsewhere to start maintenance.
     EnteringMaintenance,
 }
 
@@ -225,7 +227,7 @@ pub(crate) struct DatanodeRow {
     /// Its rack; empty if none was named.
     #[serde(default)]
     pub(crate) rack: String,
-    /// When a maintenance ends by itself.
+    /// When maintenance ends automatically.
     #[serde(default)]
     pub(crate) maintenance_until_ms: Option<UnixMs>,
     /// The node that it belongs to. A single server and a legacy row have none.
@@ -245,7 +247,6 @@ pub(crate) struct NodeRow {
     pub(crate) is_removed: bool,
 }
 
-/// The members of a pipeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PipelineRow {
     pub(crate) replication: Replication,
@@ -258,14 +259,13 @@ pub(crate) struct LeaseRow {
     pub(crate) container: ContainerId,
     pub(crate) first: LocalId,
     pub(crate) count: u64,
-    /// OM's number of the request it answered.
+    /// The number of OM's request, which makes a retry return the same lease.
     pub(crate) request: u64,
-    /// Whom it writes to. Legacy leases have this in [`PIPELINE`].
+    /// The datanodes to write to. Legacy leases have this in [`PIPELINE`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pipeline: Option<PipelineRow>,
 }
 
-/// A deletion transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeletionRow {
     pub(crate) blocks: Vec<LocalId>,
@@ -275,8 +275,8 @@ pub(crate) struct DeletionRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeletionBatchRow {
     pub(crate) batch: u64,
-    /// Tells two batches with the same number apart, because OM may have made the batch anew after
-    /// a crash.
+    /// Distinguishes two batches with the same number. OM may rebuild a batch with different blocks
+    /// after a crash.
     pub(crate) fingerprint: u64,
     /// Number of its commands that are applied.
     pub(crate) parts_done: u32,
@@ -285,7 +285,8 @@ pub(crate) struct DeletionBatchRow {
 /// The last restore from a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoreRow {
-    /// No container, lease, generation or deletion of the lost group had a higher number.
+    /// High-water mark: no container, lease, generation or deletion number from before the restore
+    /// exceeds it.
     pub(crate) floor: u64,
     /// The number of the last container that the backup knew.
     pub(crate) last_container: ContainerId,
@@ -312,11 +313,11 @@ impl std::fmt::Debug for TokenKeyRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OmEraRow {
     pub(crate) floor: u64,
-    /// The next deletion transaction of an earlier era. None once all are cancelled.
+    /// The next deletion transaction of an earlier era to cancel. `None` once all are cancelled.
     pub(crate) to_cancel: Option<(ContainerId, u64)>,
 }
 
-/// Returns the key of a row that each OM group has for itself.
+/// Returns the key of a row that exists once per OM group.
 pub(crate) fn group_key(row_key: &[u8], group: OmGroupId) -> Vec<u8> {
     if group.is_first() { row_key.to_vec() } else { [row_key, &[group.0]].concat() }
 }
@@ -356,7 +357,6 @@ pub(crate) fn load<T: DeserializeOwned>(
     rows.get(table, row_key)?.map(|value| decode(table, row_key, &value)).transpose()
 }
 
-/// Encodes and writes one row.
 pub(crate) fn save<T: Serialize>(
     batch: &mut WriteBatch<'_>,
     table: Table,
@@ -366,7 +366,6 @@ pub(crate) fn save<T: Serialize>(
     batch.put(table, row_key, &encode(row))
 }
 
-/// Encodes a row.
 pub(crate) fn encode<T: Serialize>(row: &T) -> Vec<u8> {
     message_pack::encode(row)
 }
@@ -467,7 +466,6 @@ fn ids_in(rows: &impl Rows, table: Table) -> Result<Vec<ContainerId>, StoreError
     Ok(ids)
 }
 
-/// Returns the container's row.
 pub(crate) fn container(
     rows: &impl Rows,
     id: ContainerId,

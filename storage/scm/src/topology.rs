@@ -1,18 +1,15 @@
-//! Evaluates placements by the disks, nodes and racks that hold the replicas.
+//! Counts the disks, nodes and racks that a set of datanodes spans. Placement, repair, the balancer
+//! and status all use it, so that they agree on what a good placement is.
 //!
-//! [`Topology::spread`] is the one function that does so. New containers, copies, drops,
-//! the balancer and status all ask it.
+//! The configured *failure domain* (disk, node or rack) is a hard constraint. Each domain holds at
+//! most one full replica of a container, or as many shards as the code has parity pieces.
 //!
-//! The logged failure domain is a rule: each domain holds at most one replica. Wider domains are a
-//! preference: new replicas go to as many as possible, and old ones move until they are in two.
-//!
-//! A failure domain may hold as many shards of a coded container as may be lost. Shards go to the
-//! racks and nodes that have the fewest ([`ShardCounts`]).
+//! Wider domains are a preference. New replicas are spread over as many as possible, and existing
+//! ones are moved until they span two. For example, if the failure domain is the node and there are
+//! three racks, a new container uses all three, but an existing one is moved only if it lies in a
+//! single rack. Shards go to the racks and nodes that have the fewest ([`ShardCounts`]).
 //!
 //! Invariant: this module is pure, so `apply` can use it.
-//!
-//! Not here: choosing among equally good datanodes (`placement`), mis-replicated
-//! containers (`containers::spread`).
 
 use std::collections::BTreeMap;
 
@@ -165,9 +162,9 @@ impl<'a> Topology<'a> {
         locations.iter().all(|location| self.domain_of(self.domain, *location) != domain)
     }
 
-    /// Returns the kinds of domain of which `locations` are in too few, if they should have
-    /// `target` replicas. A kind that is wider than the failure domain counts only if `others`
-    /// offer a second domain of it.
+    /// Returns the kinds of domain across which `locations` are insufficiently spread, given a goal
+    /// of `target` replicas. A kind that is wider than the failure domain is included only if
+    /// `others` offer a second domain of that kind.
     pub(crate) fn lacking(
         self,
         locations: &[DatanodeId],

@@ -33,7 +33,7 @@ const PAGE_DEFAULT: u32 = 100;
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a report waits for a further OM group. The rest of [`CALL_TIMEOUT`] is for its other
+/// How long a report waits for a secondary OM group. The rest of [`CALL_TIMEOUT`] is for its other
 /// calls.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -1,4 +1,4 @@
-//! Answers a scrape of `/metrics` (design 0038).
+//! Answers a scrape of `/metrics` (docs/design/administration.md#monitoring).
 //!
 //! A scrape has two parts. *Recorded* metrics are those that the roles count while they work.
 //! *Collected* metrics are read when somebody asks: the cluster's status (`cluster`), the usage of

@@ -3,7 +3,7 @@
 //! Every response to a page of another origin carries the headers of the rule that allows it,
 //! errors too, since the browser otherwise hides them from the page.
 //!
-//! Not here: how rules are matched (`protocol::cors`).
+//! Not here: how rules are matched (`protocol::bucket_config::cors`).
 
 use std::sync::Arc;
 

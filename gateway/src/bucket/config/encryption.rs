@@ -1,6 +1,6 @@
 //! A bucket's default encryption, for new objects whose request says nothing about it.
 //!
-//! Not here: what the document may say (`protocol::encryption`).
+//! Not here: what the document may say (`protocol::object::encryption`).
 
 use http::StatusCode;
 

@@ -1,7 +1,8 @@
 //! GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle. The
 //! first version of the API uses the same requests.
 //!
-//! Not here: the rules as XML (`protocol::lifecycle`), what they do (OM's lifecycle worker).
+//! Not here: the rules as XML (`protocol::bucket_config::lifecycle`), what they do (OM's lifecycle
+//! worker).
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! GetBucketLogging and PutBucketLogging: into which bucket the access log of a bucket is written.
 //!
-//! Not here: what the document may say (`protocol::logging`), writing logs (`bucket_log`).
+//! Not here: what the document may say (`protocol::bucket_config::logging`), writing logs
+//! (`bucket_log`).
 
 use std::sync::Arc;
 

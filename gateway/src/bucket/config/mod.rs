@@ -2,8 +2,9 @@
 //! `?cors` or `?policy`.
 //!
 //! Each kind of configuration has its own file and rows in the route table. OM stores its document
-//! without reading it (docs/design/0012). Most documents are XML that clients write and get back.
-//! Those are a [`XmlConfigKind`]. The others use [`load`] and [`store`].
+//! without reading it (docs/design/namespace.md#bucket-configuration). Most documents are XML that
+//! clients write and get back. Those are a [`XmlConfigKind`]. The others use [`load`] and
+//! [`store`].
 //!
 //! Kinds that are not implemented only have rows. Writing them answers 501. Reading them answers
 //! what AWS does for a bucket where they were never set. Infrastructure tools read all kinds on

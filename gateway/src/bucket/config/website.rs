@@ -1,7 +1,8 @@
 //! A bucket's website: which object is shown for a folder and for an error, and where visitors are
 //! redirected.
 //!
-//! Not here: what the document may hold (`protocol::website`), answering visitors (`website`).
+//! Not here: what the document may hold (`protocol::bucket_config::website`), answering visitors
+//! (`website`).
 
 use http::StatusCode;
 use rpc::service::CallError;

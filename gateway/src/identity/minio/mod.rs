@@ -13,7 +13,7 @@
 //! * A call is one change of IAM's entities, with the same checks of documents and the same rules.
 //! * MinIO's names have case and IAM's do not, so two names of MinIO never share an entity.
 //!
-//! Not here: the reasons (docs/design/0036).
+//! Not here: the reasons (docs/design/minio.md#the-drop-in-mode).
 
 mod payload;
 mod policies;

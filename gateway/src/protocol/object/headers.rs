@@ -7,7 +7,7 @@
 //! System headers such as Content-Disposition are returned byte for byte, and user metadata as text
 //! in RFC 2047 encoded words. Both are stored as text with one character for each byte.
 //!
-//! Not here: ACLs (see `acl`), checksums (see `checksum`), conditions (see `conditions`),
+//! Not here: ACLs (see `acl`), checksums (see `checksum`), conditions (see `request::conditions`),
 //! signatures (auth).
 
 use http::header::{

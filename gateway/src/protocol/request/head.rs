@@ -5,7 +5,7 @@
 //! of two values and the server used the other, anybody with a signed request could change what it
 //! does. So this module decides on one value before anything else reads it, and refuses a request
 //! with two different ones. All later code reads [`RequestContext::headers`] or the query.
-//! docs/design/0010 lists every such value.
+//! docs/design/access-control.md#one-source-for-every-value lists every such value.
 //!
 //! Not here: repeated headers and the signature (auth), repeated parameters (see `query`).
 //!

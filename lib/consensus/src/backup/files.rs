@@ -1,16 +1,19 @@
-//! The files of an automatic backup (docs/formats/recovery.md). Everything here blocks.
+//! The files of an automatic backup (docs/formats/recovery.md). All functions block.
 //!
 //! ```text
 //!  snapshot.RUN.INDEX   a backup of one group, as `admin om backup` makes it
-//!  snapshot.new         one that is being fetched or read back
+//!  snapshot.new         a snapshot that is being fetched or verified
 //!  entries.RUN.FIRST    frames: length u32 | crc32c u32 | MessagePack
 //! ```
 //!
-//! The entries of one *run* have no gap. A run is named by the index of its first snapshot.
+//! Entries are only useful if they continue a snapshot without a gap. A *run* is such an unbroken
+//! sequence. If the backup misses entries, for example because the leader has recycled them, it
+//! starts a new run with a new snapshot. `RUN` is the index of the run's first snapshot, raised if
+//! necessary to exceed all existing run numbers.
 //!
 //! Invariants:
-//! * A snapshot gets its name only after it was read back from the medium.
-//! * Only then are the older snapshots removed, and the entries that it holds.
+//! * A snapshot gets its final name only after it was read back from the disk and verified.
+//! * Only then are the older snapshots, and the entries that it covers, deleted.
 
 use std::io;
 use std::sync::Arc;
@@ -56,7 +59,6 @@ impl EntryFrame {
     }
 }
 
-/// A file of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BackupFile {
     pub(super) run: u64,
@@ -130,7 +132,7 @@ pub(super) struct BackupDir {
     pub(super) time_ms: UnixMs,
     /// Bytes of the entries since the snapshot.
     pub(super) log_bytes: u64,
-    /// The file that takes the next entries, and its length.
+    /// The file to which entries are appended, and its length.
     writer: Option<(Arc<dyn BlockFile>, u64)>,
 }
 
@@ -191,7 +193,7 @@ impl BackupDir {
         if length == 0 {
             self.disk.sync_names()?;
         }
-        // The backup must not take the place of the state in the page cache.
+        // Keep the backup from evicting the state file from the page cache.
         let _ = file.drop_cached(length);
 
         let bytes = (header.len() + body.len()) as u64;
@@ -223,7 +225,7 @@ impl BackupDir {
         Ok((info, self.disk.open(SNAPSHOT_NEW, OpenMode::Fresh)?))
     }
 
-    /// Names the snapshot that was read back, and removes what it replaces.
+    /// Renames the verified snapshot into place, and deletes the files that it replaces.
     pub(super) fn finish_snapshot(&mut self, info: SnapshotInfo) -> io::Result<()> {
         self.disk.rename(SNAPSHOT_NEW, &info.file.name)?;
         self.disk.sync_names()?;

@@ -1,12 +1,16 @@
-//! Keeps an automatic backup current: appends the committed entries, renews its snapshot, and scrubs
-//! it. It asks the leader, which may be on another node.
+//! Keeps an automatic backup current.
+//!
+//! Once per second, the backup's follower (not a Raft follower) fetches the newly applied entries
+//! from the leader, which may be on another node. When the entries outgrow both a log segment and a
+//! tenth of the snapshot, it fetches a new snapshot. It also scrubs its files periodically.
+//! Snapshots and scrubs advance in small steps, so that entries keep flowing in the meantime.
 //!
 //! Invariants:
-//! * It follows only a history that contains its end. So metadata that was rolled back never
-//!   replaces the last good backup.
-//! * It is given up for lack of space only while the leader has all that it holds.
+//! * The backup follows only a leader whose history contains the backup's last entry. Otherwise
+//!   metadata that was rolled back would overwrite the last good backup.
+//! * The backup is deleted for lack of space only while the leader has everything in it.
 //!
-//! Not here: its files (see `files`), which disks keep one (see `placement`).
+//! See `files` for the layout, and `placement` for which disks keep a backup.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,10 +35,9 @@ use crate::protocol::fencing::random_id;
 pub const BACKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// A backup is current if it had all entries this long ago.
 const CURRENT_FOR: Duration = Duration::from_secs(5);
-/// How long its disk may take for a step.
+/// The timeout for one blocking step.
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shortest and the longest rest after a snapshot has failed. Each attempt may read the whole
-/// state.
+/// The minimum and maximum backoff after a failed snapshot. Each attempt may read the whole state.
 const RETRY_INTERVALS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(600)];
 /// Bytes after which a snapshot that is being written is synced. With more unwritten bytes, a sync
 /// of a block or of the log could have to wait for them.
@@ -42,10 +45,10 @@ const SYNC_BYTES: u64 = 2 << 20;
 /// The maximum number of bytes per second that a scrub reads.
 const SCRUB_BYTES_PER_STEP: u64 = 8 << 20;
 
-/// The leader of a group, as nodes call it about their stamps and backups.
+/// The calls that nodes make to a group's leader, to check stamps and to update backups.
 #[async_trait]
 pub trait GroupService: Send + Sync {
-    /// Answers one request.
+    /// Handles one request.
     async fn serve(&self, request: GroupRequest) -> Result<GroupReply, Failure>;
 }
 
@@ -56,24 +59,24 @@ pub struct BackupConfig {
     pub name: String,
     /// Its directory.
     pub disk: Arc<dyn DiskIo>,
-    /// The cluster.
+    /// The cluster that the backup must belong to.
     pub cluster_id: Uuid,
-    /// The size of a segment of the group's log. Fewer bytes of entries cause no new snapshot.
+    /// The segment size of the group's log. The snapshot is not renewed for fewer bytes of entries.
     pub segment_bytes: u64,
-    /// Bytes of free space below which commands would be refused.
+    /// Bytes of free space below which the group rejects commands.
     pub free_min_bytes: u64,
     /// The time from one scrub to the next.
     pub scrub_interval: Duration,
 }
 
-/// What a step has left to do.
+/// What the caller should do after a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BackupStep {
-    /// Nothing for [`BACKUP_INTERVAL`].
+    /// Wait for [`BACKUP_INTERVAL`].
     Rest,
-    /// The next step should follow at once.
+    /// Take the next step immediately.
     More,
-    /// The backup is from before a recovery. The caller must set its directory aside.
+    /// The backup is from before a recovery. The caller must move its directory out of the way.
     Superseded,
 }
 
@@ -83,7 +86,7 @@ enum BackupJob {
         piece: u64,
         file: Option<(SnapshotInfo, Arc<dyn BlockFile>)>,
     },
-    /// Reads a snapshot, which is new if it comes with its description.
+    /// Verifies a snapshot: a newly fetched one if the info is set, otherwise the current one.
     Reading(Box<SnapshotReader>, Option<SnapshotInfo>),
     /// Reads the entries after this one.
     Scrubbing(u64),
@@ -106,10 +109,10 @@ pub struct BackupFollower {
     disk_turn: Arc<tokio::sync::Mutex<()>>,
     /// Why there is no usable backup, if there is none.
     reason: ProtectionState,
-    /// When it has last asked for entries, and when it last had all.
+    /// When it last asked for entries, and when it was last up to date.
     asked_at: Option<Instant>,
     current_at: Option<Instant>,
-    /// No snapshot is begun before this time. The rest doubles with each failure.
+    /// The earliest time for the next snapshot, and the backoff, which doubles with each failure.
     retry: Option<(Instant, Duration)>,
 }
 
@@ -147,7 +150,7 @@ impl BackupFollower {
         Some((dir.end?.1.position, dir.time_ms))
     }
 
-    /// Reads the directory, unless that was done.
+    /// Reads the directory, unless it has been read already.
     ///
     /// # Errors
     /// If the disk fails or hangs.
@@ -158,8 +161,8 @@ impl BackupFollower {
         Ok(())
     }
 
-    /// Fetches the new entries, and takes a step of a snapshot or a scrub. `space_bytes` is the size
-    /// of the state, and the second number what else must stay free on the disk.
+    /// Fetches the new entries, and advances a snapshot or a scrub by one step. `space_bytes` holds
+    /// the size of the state, and the additional bytes that must stay free on the disk.
     ///
     /// # Errors
     /// If the leader or the disk fails. The next step tries again.
@@ -187,7 +190,7 @@ impl BackupFollower {
         let Some(BackupState { dir, job, .. }) = &mut self.state else {
             return Ok(BackupStep::Rest);
         };
-        // After a gap the snapshot still decides whether it may be replaced.
+        // After a gap, the leader still checks the snapshot's position before it may be replaced.
         let of_snapshot = dir.snapshot.as_ref().map(|it| (it.file.run, it.cursor));
         let Some((_, after)) = dir.end.or(of_snapshot) else { return Ok(BackupStep::Rest) };
         let snapshot_index = match job {
@@ -217,7 +220,7 @@ impl BackupFollower {
         Ok(BackupStep::Rest)
     }
 
-    /// Gives the backup up if its disk is nearly full, or begins the job that is due.
+    /// Deletes the backup if its disk is nearly full. Otherwise starts the job that is due.
     async fn check_space(&mut self, (state_bytes, kept_bytes): (u64, u64)) -> Result<(), Failure> {
         let may_begin = self.retry.is_none_or(|(at, _)| Instant::now() >= at);
         let check = move |state: &mut BackupState, config: &BackupConfig| {
@@ -238,7 +241,7 @@ impl BackupFollower {
             let whole = dir.snapshot.as_ref().filter(|_| dir.is_whole());
             let is_due =
                 whole.is_none_or(|it| dir.log_bytes > config.segment_bytes.max(it.bytes / 10));
-            // One segment more than is needed, so that the new snapshot is not given up at once.
+            // Require one extra segment, so that the new snapshot is not deleted immediately.
             let has_space = surplus_bytes >= state_bytes + config.segment_bytes;
             let scrub_age = Duration::from_millis(clock::now_ms().abs_diff(*scrubbed_ms));
             match whole {
@@ -272,7 +275,8 @@ impl BackupFollower {
         if let BackupJob::Fetching { transfer, piece, .. } = *job {
             let (reader, is_urgent) = (self.config.name.clone(), !dir.is_whole());
             let request = GroupRequest::ReadSnapshot { reader, transfer, piece, is_urgent };
-            // The entries must not wait for a slow piece, so it is asked for again.
+            // Entries must not wait for a slow piece. After a timeout, the next step requests it
+            // again.
             match timeout(BACKUP_INTERVAL, leader.serve(request)).await {
                 Err(_) => return Ok(BackupStep::More),
                 Ok(Ok(GroupReply::Piece(piece))) => bytes = piece,

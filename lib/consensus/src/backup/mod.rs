@@ -1,4 +1,11 @@
-//! Backups: a snapshot of a group in a file. An *automatic* backup also has the entries since.
+//! Backups: a snapshot of a group in a file.
+//!
+//! Replication does not help if most voters are lost, or if there is only one. An *automatic
+//! backup* covers that case. It is a backup file plus the entries committed since, kept current on
+//! another disk. The leader chooses the disks (`placement`), and on each a `follower` maintains the
+//! `files`. `recovery` and `group::rebuild` restore from them.
+//!
+//! A backup file has this format:
 //!
 //! ```text
 //!  "FZBACKUP" | version u32 | length u32 | manifest | crc32c of all before it u32
@@ -6,12 +13,8 @@
 //! ```
 //!
 //! The manifest is a MessagePack array: group, time in ms. The rest is a snapshot stream
-//! (`docs/formats/state.md`). So a backup is checked like any replica's rows: each by its checksum,
-//! all by number and hash.
-//!
-//! Code map: the leader chooses disks (`placement`), and each keeps its `files` current (`follower`).
-//!
-//! Not here: using a backup (see `recovery`, `group::rebuild`).
+//! (`docs/formats/state.md`), so a backup is verified like a snapshot from a peer: each row by its
+//! checksum, and the whole by the row count and the state hash.
 
 pub(crate) mod files;
 mod follower;
@@ -43,7 +46,7 @@ const MAGIC: &[u8; 8] = b"FZBACKUP";
 /// Magic, version and length of the manifest.
 const PREFIX_SIZE: usize = 16;
 
-/// Bytes that are read at once.
+/// Bytes per read.
 const READ_BYTES: u64 = 1 << 20;
 
 /// The maximum bytes of a manifest, which holds a name and numbers.
@@ -63,7 +66,7 @@ pub struct BackupInfo {
     pub group: String,
     /// When it was begun, in ms since 1970.
     pub taken_ms: u64,
-    /// The cluster.
+    /// The cluster that it was taken from.
     pub cluster_id: Uuid,
 }
 
@@ -73,10 +76,11 @@ pub(crate) fn preface(group: &str, head: &SnapshotHead) -> Bytes {
     encode_preface(&manifest, &head.encode())
 }
 
-/// Reads the backup of `group` in a range of a file from the medium, and checks every row. Blocking.
+/// Verifies every row of the backup of `group` in a byte range of a file, bypassing the page cache.
+/// Blocking.
 ///
 /// # Errors
-/// Says what is wrong with the backup.
+/// If the backup is unreadable, corrupt, or of another group.
 pub fn verify_backup(
     group: &str,
     file: Arc<dyn BlockFile>,
@@ -97,7 +101,7 @@ pub fn backup_group(file: Arc<dyn BlockFile>) -> Option<String> {
     Some(SnapshotReader::open(file, 0..length).ok()?.group)
 }
 
-/// Reads a range of a file past the page cache.
+/// Reads a range of a file, bypassing the page cache.
 struct RangeReader<'a>(&'a dyn BlockFile, &'a mut Range<u64>);
 
 impl Read for RangeReader<'_> {
@@ -111,7 +115,7 @@ impl Read for RangeReader<'_> {
     }
 }
 
-/// Reads the backup of one group from the medium. Blocking.
+/// Reads a backup file, bypassing the page cache. Blocking.
 pub(crate) struct SnapshotReader {
     file: Arc<dyn BlockFile>,
     /// The bytes of the stream that were not read yet.

@@ -1,17 +1,23 @@
-//! What a leader knows about automatic backups: which disks should keep one, and what they need.
+//! The leader's view of automatic backups: which disks keep one, and which entries they need.
 //!
-//! Objects are useless without their metadata, so the metadata must outlive them. The voters often
-//! ensure that, and backups are added only where they do not:
+//! Objects are useless without their metadata, so the metadata must survive every failure that the
+//! data survives. For example, three-way replicated data survives the loss of two disks, but a
+//! group with one voter does not survive the loss of one. Backups are added only where the voters
+//! are not enough:
 //!
-//! * Voters and backups together occupy one more disk than the data may lose.
+//! * If there are enough disks, voters and backups together occupy one more disk than the data can
+//!   lose, and at least three.
 //! * At least one of them is on a data disk.
-//! * If a node with data disks has no voter, one backup is on such a node. Otherwise losing the three
-//!   voter nodes of a large cluster would lose every object, although most of the data is intact.
-//! * A replica without peers has one on its own node, from which it rebuilds a corrupt state.
+//! * If some node has data disks but no voter, one backup is on such a node. Otherwise losing the
+//!   three voter nodes of a large cluster would lose every object, although most of the data is
+//!   intact.
+//! * A sole voter has a backup on its own node, from which it rebuilds a corrupt state file.
 //!
-//! Nothing here is stored, because nodes repeat their offers every few seconds.
+//! Nothing here is persistent. Every few seconds each node *offers* its disks to the leader, and is
+//! told which of them should keep a backup.
 //!
-//! Invariant: a disk is told to keep the backup that it has until all that replaces it is current.
+//! Invariant: a disk keeps its existing backup until the voters and backups that replace it have
+//! caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,9 +37,9 @@ const SILENCE_NS_MAX: u64 = 60 * SECOND_NS;
 const CURRENT_NS: u64 = 6 * SECOND_NS;
 /// How long a new leader of a cluster collects offers before it asks for new backups.
 const COLLECT_NS: u64 = 5 * SECOND_NS;
-/// How long a replica keeps its whole log after its start, until the backups have said what they need.
+/// How long a replica keeps its whole log after startup, so that backups can report their position.
 const START_NS: u64 = 10 * SECOND_NS;
-/// The number of disks that three replicas may lose.
+/// The number of disk failures that three-way replicated data tolerates.
 const LOSSES_MIN: usize = 2;
 
 /// A snapshot that a backup is fetching.
@@ -58,7 +64,6 @@ struct BackupReader {
     transfer: Option<(u64, Arc<tokio::sync::Mutex<SnapshotTransfer>>)>,
 }
 
-/// The automatic backups of a group.
 #[derive(Default)]
 pub(crate) struct BackupRegistry {
     /// The disks of each node, and when it has offered them.
@@ -77,7 +82,7 @@ impl BackupRegistry {
         Self { keeps_all_until_ns, ..Self::default() }
     }
 
-    /// Takes the offer of a node, and returns those of its disks that should keep a backup.
+    /// Records the offer of a node, and returns those of its disks that should keep a backup.
     pub(crate) fn assign(
         &mut self,
         offer: ShowStamps,
@@ -154,7 +159,8 @@ impl BackupRegistry {
         (reader.needed_after, reader.seen_ns) = (index, steady_ns());
     }
 
-    /// Returns the transfer with this id. `begin` has the applied index and makes a new one.
+    /// Returns the transfer with this ID. If there is none and `begin` is set, starts one: `begin`
+    /// holds the applied index and a constructor.
     pub(crate) fn transfer(
         &mut self,
         name: &str,
@@ -174,7 +180,7 @@ impl BackupRegistry {
         reader.transfer.as_ref().map(|(_, transfer)| Arc::clone(transfer))
     }
 
-    /// Returns the entries after which backups need the log. 0 stands for all that there is.
+    /// Returns, for each backup, the index after which it needs the log. 0 means the whole log.
     pub(crate) fn needs(&mut self) -> Vec<u64> {
         let now_ns = steady_ns();
         self.readers.retain(|_, reader| now_ns < reader.seen_ns + SILENCE_NS_MAX);
@@ -183,7 +189,7 @@ impl BackupRegistry {
     }
 }
 
-/// Returns the disks that should keep a backup, if the metadata should lie on `copies` disks.
+/// Returns the disks that should keep a backup, so that the metadata is on `copies` disks.
 fn choose<'a>(
     all: &[(&'a str, &'a DiskOffer)],
     copies: usize,

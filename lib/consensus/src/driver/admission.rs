@@ -1,25 +1,29 @@
-//! Admission control on a disk that fills up: which commands are refused, and which replica leads.
+//! Admission control for full disks: which commands are accepted, and which replica leads.
 //!
-//! * A **leader** takes a command only if its own disk and those of a quorum have space. If a quorum
-//!   without it has more space, it hands leadership over to a voter of that quorum. Until that voter
-//!   leads, callers have to retry.
-//! * A **follower** takes the entries that are certain to fit, and acknowledges these. The rest
-//!   comes again with the leader's next heartbeat, until there is space. With its reserve used up it
-//!   takes the commands that were under way, and after that only entries that begin a term or
-//!   change the membership.
-//! * **All** keep some of the log for terms and votes. Without these there is no leader, so no
-//!   space could be freed.
+//! A failed append stops the replica, and a restart finds the same full disk. The group could then
+//! not even commit the deletions that would free space. So each replica checks for space before
+//! raft sees an entry, and degrades in steps: it accepts all commands, then only those that free
+//! space, then none.
 //!
-//! A leader learns of its peers' space from the head of each packet. It goes on committing with the
-//! voters that have space. A voter that was full for long gets a snapshot, like any other that was
-//! away.
+//! * A **leader** accepts a command only if its own disk and those of a quorum have space. Peers
+//!   report their space in each packet header. If a quorum without the leader has more space, it
+//!   transfers leadership to a voter of that quorum, and callers retry.
+//! * A **follower** accepts and acknowledges only the entries that are certain to fit. The leader
+//!   resends the rest after its next heartbeat. Once the follower's reserve of disk space is
+//!   exhausted, it accepts the commands that were already in flight, and then only entries that
+//!   start a term or change the membership.
+//! * **Every replica** reserves part of the log for terms and votes. Without elections there would
+//!   be no leader to commit a deletion.
+//!
+//! The leader keeps committing with the voters that have space. A voter that was full for a long
+//! time catches up from a snapshot, like one that was down.
 //!
 //! Invariants:
-//! * Nothing is appended that might not fit. A failed append ends the process, and the next start
-//!   would meet the same disk.
-//! * A message is shortened only at its end, so the leader might have sent it like that.
+//! * Nothing is appended that might not fit.
+//! * A follower only drops entries from the end of an append, so the result is a message that the
+//!   leader could have sent.
 //!
-//! Not here: what is free (see `store`), which records fit (see `log`).
+//! `store::SpaceReserve` measures the disk, and `Log::admit` decides whether records fit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,33 +38,32 @@ use crate::history;
 use crate::log::storage::LogStore;
 use crate::log::{Log, entry_record_size};
 
-/// Ticks that a leader with a full disk waits before it looks for another. It needs them to learn
-/// its peers' space.
+/// Ticks after its election before a leader may transfer leadership. It needs that time to learn
+/// how much space its peers have.
 const LEADS_TICKS_MIN: u64 = 10;
 
-/// Ticks between two attempts to hand leadership over, so that equally full replicas do not pass it
-/// around.
+/// Ticks between two attempts to transfer leadership, so that equally full replicas do not pass it
+/// back and forth.
 const TRANSFER_BACKOFF_TICKS: u64 = 50;
-/// The maximum number of entries that a replica may lack to be asked to lead, or to count for the
-/// new leader's quorum. This many commands may be under way.
+/// The maximum number of entries that a replica may lag to become the new leader or count towards
+/// its quorum. This many commands may be in flight.
 const TRANSFER_LAG_MAX: u64 = 4096;
 
-/// With fewer bytes of log than this, beyond what is kept for terms, a replica reports that it has
-/// no space. This is the longest command, so that a replica that reports space can take any command.
+/// A replica reports that it is full once its log has fewer bytes than this beyond the reserves. It
+/// is the largest command, so a replica that reports space can accept any command.
 const APPEND_HEADROOM_BYTES: u64 = COMMAND_BYTES_MAX as u64;
 
 /// The maximum bytes of commands in one append. It bounds how long the first one waits.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
-/// Bytes that an entry may have beside the data that is counted: a change of membership without its
-/// members.
+/// Allowance in bytes for an internal entry, such as a membership change without its member list.
 const SHORT_ENTRY_BYTES: usize = 256;
 
-/// What limits proposals and appends besides their number.
+/// Tracks the free space of this replica and its peers.
 pub(crate) struct AdmissionControl {
     reserve: Arc<SpaceReserve>,
     free_min: u64,
-    /// Size of the log's current segment. The limits of the log are shares of it.
+    /// Size of the log's current segment. The log's reserves are fractions of it.
     pub(super) segment_bytes: u64,
     /// Bytes of free space beyond the minimum, at the last check.
     pub(super) surplus_bytes: u64,
@@ -73,10 +76,10 @@ pub(crate) struct AdmissionControl {
     peers: BTreeMap<u64, Admission>,
     /// Bytes of records that raft has accepted and that are not in the log yet.
     unpersisted_bytes: u64,
-    /// Bytes of commands that are still taken after the reserve is used up, because they were under
-    /// way before that was known. The lower half of the reserve is for their rows.
+    /// Bytes of commands that are still accepted after the reserve is exhausted, because they were
+    /// in flight before the leader knew. The lower half of the reserve is for their rows.
     late_bytes_left: u64,
-    /// The tick before which leadership is not handed over again.
+    /// The earliest tick for another leadership transfer.
     next_transfer_tick: u64,
 }
 
@@ -152,8 +155,8 @@ impl AdmissionControl {
         }
     }
 
-    /// Returns whether the log cannot grow although the disk has free space. Clients do not
-    /// retry if they are told that the disk is full.
+    /// Returns whether the log cannot grow although the disk has free space. This is reported
+    /// separately, because clients do not retry if they are told that the disk is full.
     pub(super) fn is_log_faulted(&self, log: &dyn Log) -> bool {
         self.disk == Admission::All && log.is_faulted()
     }
@@ -175,12 +178,12 @@ impl AdmissionControl {
         let mut count = held;
         for entry in message.entries.iter().skip(held) {
             let size = entry_record_size(entry.data.len() + entry.context.len());
-            // Entries that begin a term or change the membership are short. Without them no read is
-            // answered, and a full replica cannot be removed.
+            // Entries that start a term or change the membership are small and always needed.
+            // Without them no read is served, and a full replica cannot be removed.
             let is_command = entry.get_entry_type() == EntryType::EntryNormal
                 && !entry.data.is_empty()
                 && history::leader_of(&entry.data).is_none();
-            // An election after it must find space too.
+            // Leave space for a later election.
             let keep = if is_command {
                 self.election_reserve_bytes()
             } else {
@@ -226,7 +229,7 @@ impl<R: Send + 'static> Driver<R> {
             self.admission.late_bytes_left = self.admission.batch_bytes_max() as u64;
         }
         if found != Admission::All {
-            // The log may have kept entries for peers, which it can give back now.
+            // Rerun compaction, to release the entries that the log kept for peers.
             self.checkpoint_seen = 0;
         }
 
@@ -256,8 +259,8 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Returns the most that a quorum of the answering replicas has space for, whichever of them
-    /// leads. If too few answer, it is this replica's own space.
+    /// Returns the most permissive admission level that a quorum of the active replicas supports.
+    /// If too few are active, returns this replica's own level.
     pub(super) fn quorum_admission(&self) -> Admission {
         let own = self.admission.own;
         if own == Admission::All
@@ -277,7 +280,7 @@ impl<R: Send + 'static> Driver<R> {
         of_quorum.unwrap_or(own)
     }
 
-    /// Returns whether a replica is known to lack space for commands that take space.
+    /// Returns whether a replica is known to lack space for ordinary commands.
     pub(super) fn is_full(&self, raft_id: u64) -> bool {
         match raft_id == self.node.raft.id {
             true => self.admission.own != Admission::All,
@@ -313,8 +316,8 @@ impl<R: Send + 'static> Driver<R> {
         self.begin_transfer(to, None);
     }
 
-    /// Returns the voter furthest ahead in a quorum that could now commit, without this replica,
-    /// what it refuses.
+    /// Returns the most up-to-date voter of a quorum that has space for commands that this replica
+    /// rejects.
     pub(super) fn voter_with_more_space(&self) -> Option<u64> {
         let most = self.quorum_admission();
         if most >= self.admission.own {
@@ -323,7 +326,8 @@ impl<R: Send + 'static> Driver<R> {
         self.successor(|peer| self.admission.of_peer(peer) <= most)
     }
 
-    /// Returns the voter furthest ahead, if a quorum without this replica keeps up and is fit.
+    /// Returns the most up-to-date other voter, if the peers that are active, caught up and pass
+    /// `is_fit` form a quorum without this replica.
     pub(super) fn successor(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let prs = self.node.raft.prs();
         let last = self.node.raft.raft_log.last_index();
@@ -352,8 +356,7 @@ impl<R: Send + 'static> Driver<R> {
         self.has_space_for(0)
     }
 
-    /// Returns whether an entry of this size is certain to fit, if it may use all space that is
-    /// kept.
+    /// Returns whether an entry of this size is certain to fit, if it may use all reserves.
     pub(super) fn has_space_for(&mut self, bytes: usize) -> bool {
         let size = entry_record_size(SHORT_ENTRY_BYTES + bytes);
         self.node.mut_store().log_mut().admit(self.admission.unpersisted_bytes + size, 0)
@@ -362,7 +365,7 @@ impl<R: Send + 'static> Driver<R> {
     /// Gives raft a peer's message, or as much of it as the log has space for.
     pub(super) fn receive_what_fits(&mut self, mut message: Message) {
         if !self.has_space_for_election() {
-            // Take only what is answered without a record: a heartbeat of this term.
+            // Accept only what needs no log record: a heartbeat of the current term.
             let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
             if is_heartbeat && message.term == self.node.raft.term {
                 message.commit = message.commit.min(self.node.raft.raft_log.committed);
@@ -389,7 +392,7 @@ impl<R: Send + 'static> Driver<R> {
                 break;
             }
 
-            // The log may have space for the rest once it holds what came before.
+            // The rest may fit once the first part is persisted, for example in the next segment.
             if count > 0 {
                 let (first, rest) = split(message, count);
                 self.step_raft(first);

@@ -1,18 +1,21 @@
 //! Keeps slow disks from causing elections.
 //!
-//! The raft thread sends and answers no heartbeats while it syncs the log. If syncs take longer than
-//! an election timeout on all voters, each leader is deposed during its first write, and the group
-//! does little else than hold elections.
+//! The raft thread neither sends nor answers heartbeats while it syncs the log. If a sync takes
+//! longer than the election timeout on all voters, every leader is deposed during its first write,
+//! and the group does little but hold elections.
 //!
-//! So the task that sends ticks watches whether the thread takes them. While it does not:
-//! * No further ticks are queued. They would otherwise all expire at once after the sync, before any
-//!   peer has had a chance to answer.
-//! * The task tells the peers that this replica is alive but busy. A leader counts that as an
-//!   answer to its heartbeats. A follower counts it as a heartbeat only if its own disk is about as
-//!   slow, so a single slow or hung leader is replaced as quickly as before.
+//! The task that sends ticks therefore watches whether the raft thread consumes them. While the
+//! thread is busy:
 //!
-//! These messages only delay elections. They confirm no read and commit no entry, so safety does not
-//! depend on them.
+//! * No further ticks are queued. They would all be processed right after the sync, and trigger an
+//!   election before any peer could respond.
+//! * For up to five seconds, the task tells the peers that this replica is alive but busy. A leader
+//!   counts that as a heartbeat response. A follower counts it as a heartbeat only until the leader
+//!   has been busy for eight times the follower's sync time, so a leader that is the only slow
+//!   replica is still replaced promptly.
+//!
+//! These messages only delay elections. They confirm no read and commit no entry, so safety does
+//! not depend on them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,8 +90,8 @@ pub(crate) fn start_ticks<R: Send + 'static>(
     });
 }
 
-/// Sleeps for up to two and a half ticks, and returns the number of whole ticks, at least one. `carry`
-/// is the fraction that the last batch has left.
+/// Sleeps for up to two and a half ticks, and returns the number of complete ticks, at least one.
+/// `carry` is the fraction left over from the previous batch.
 async fn sleep_for_batch(grid: TimerGrid, tick: Duration, carry: &mut Duration) -> u64 {
     let (start, longest) = (Instant::now(), tick * 5 / 2);
     let deadline = grid.deadline(longest).max(start + tick);

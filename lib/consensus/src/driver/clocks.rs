@@ -1,22 +1,20 @@
-//! How far this replica's clock is off its peers' clocks. Each packet says when it was sent.
+//! Detects skew between this replica's wall clock and those of its peers.
 //!
-//! The leader stamps commands with its time. If its clock runs ahead, it drops unfinished uploads
-//! and freed blocks too early. So a leader whose clock differs from its peers' median postpones
-//! that work. A packet travels for milliseconds, while the allowed skew is half a minute.
+//! The leader puts its time into commands. If its clock is ahead, it expires unfinished uploads and
+//! deletes freed blocks too early. So a replica compares its clock with the median of its peers'
+//! clocks, and the services pause time-based work while the difference exceeds 30 seconds (see
+//! `Group::is_clock_trusted`).
 //!
-//! A delayed packet makes its sender's clock look slow, never fast. So the last few packets of a
-//! peer are kept, and the least delayed one counts, which shows its clock furthest ahead. A packet
-//! that was sent before one that is already here is late or repeated, and is ignored. But a clock
-//! that was set back stays earlier, and is trusted after a few.
+//! Packets carry the time at which they were sent. Network delay makes the sender's clock look
+//! behind, never ahead. Of a peer's last eight packets, the one that shows its clock furthest ahead
+//! was therefore delayed least, and is used. A packet with an earlier time than its predecessor is
+//! ignored as reordered. Eight such packets in a row mean that the peer's clock was set back.
 //!
 //! Invariants:
-//! * A single peer with a wrong clock has no effect: of two middle values the one nearer to this
-//!   clock counts.
-//! * A single late packet has no effect: a peer counts once three packets are here, by the least
-//!   delayed one.
-//! * A clock that was just set, or that was not compared with any peer yet, is not trusted.
-//!
-//! Not here: what is left undone (the services' part).
+//! * With two or more peers, one wrong peer clock has no effect. Of two middle values, the one
+//!   nearer to this clock is the median.
+//! * One delayed packet has no effect, because a peer counts only after three packets.
+//! * A clock that has just jumped, or has not been compared with any peer yet, is not trusted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering;
@@ -38,8 +36,7 @@ const SAMPLE_TTL_TICKS: u64 = 100;
 const SAMPLES_MAX: usize = 8;
 /// The minimum number of packets with which a peer counts.
 const SAMPLES_MIN: usize = 3;
-/// After this many packets in a row that were sent earlier than others before them, the clock was
-/// set back.
+/// After this many consecutive packets with an earlier time, the peer's clock counts as set back.
 const EARLIER_MAX: u32 = 8;
 
 /// The clocks of peers, as their packets show them.
@@ -57,8 +54,8 @@ pub(super) struct PeerClocks {
 /// The last packets of a peer.
 #[derive(Debug, Default)]
 struct ClockSamples {
-    /// By how many ms its clock is ahead of this one, at least, and the tick at which the packet
-    /// came.
+    /// For each packet: a lower bound in ms on how far the peer's clock is ahead, and the tick of
+    /// arrival.
     samples: VecDeque<(i64, u64)>,
     /// The latest time in its packets.
     sent_ms: u64,

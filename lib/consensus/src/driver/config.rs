@@ -15,7 +15,7 @@ pub(crate) struct DriverConfig {
     pub(crate) me: Member,
     pub(crate) cluster_id: Uuid,
     pub(crate) transport: Option<Arc<dyn PeerTransport>>,
-    /// Where tasks run. This thread does not belong to the runtime.
+    /// Spawns async tasks. The raft thread is not part of the tokio runtime.
     pub(crate) spawner: Spawner,
     /// The minimum number of ticks before an election. The longest wait is less than twice as long.
     pub(crate) election_ticks: usize,

@@ -1,16 +1,17 @@
-//! Limits the entries that are under way to a peer, and notices when they were lost.
+//! Flow control for appends: keeps a slow link from being flooded with retransmissions.
 //!
-//! Raft sends a peer a limited number of appends before it hears of them: one while it probes, and
-//! `INFLIGHT_MAX` after that. But it takes each answered heartbeat for a sign that they were lost, and
-//! sends another. Heartbeats overtake entries, so a slow link would get ten such appends a second.
+//! raft-rs limits the unacknowledged appends to a peer: one while it probes the peer's log, and
+//! `INFLIGHT_MAX` afterwards. But it treats every heartbeat response as a sign that an append was
+//! lost, and sends another. Heartbeats use a separate stream and overtake entries, so a congested
+//! link would get ten additional appends per second.
 //!
-//! While the limit is reached, a heartbeat's response therefore only sends an empty append, which
-//! follows the entries on their stream. The peer accepts it if they have arrived, and rejects it if
-//! they were lost.
+//! While the limit is reached, a heartbeat response therefore triggers only an empty append, which
+//! is queued behind the entries on their stream. The peer accepts it if they have arrived, and
+//! rejects it if they were lost. Only a rejection causes a retransmission.
 //!
 //! Invariant: the unacknowledged entries of a peer fit into `INFLIGHT_MAX` messages.
 //!
-//! Not here: the streams (see the crate `peers`).
+//! The streams are in `rpc::peers`.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use crate::log::storage::LogStore;
 /// What this leader has sent to each peer.
 #[derive(Default)]
 pub(super) struct AppendFlow {
-    /// The entries of the probe that is under way: the index before the first, and the last.
+    /// For each peer, the probing append in flight: the index before its first entry, and its last.
     probes: BTreeMap<u64, (u64, u64)>,
     /// The tick at which the last empty append was sent.
     asked_at: BTreeMap<u64, u64>,
@@ -50,7 +51,8 @@ impl AppendFlow {
         let (peer, kind) = (message.from, message.get_msg_type());
         if kind == MessageType::MsgAppendResponse {
             let probe = self.probes.get(&peer);
-            // A peer whose log grows may take a probe in parts. Raft would send the rest again.
+            // A peer whose log is growing may acknowledge a probe in parts. Ignore a partial
+            // acknowledgement, or raft would send the rest again.
             let is_part =
                 |(before, last): &(u64, u64)| (before + 1..*last).contains(&message.index);
             if !message.reject && probe.is_some_and(is_part) {
@@ -68,7 +70,8 @@ impl AppendFlow {
             return node.step(message);
         };
 
-        // Raft sends nothing to a peer that waits for a snapshot. That is its only way to hold back.
+        // raft-rs sends nothing to a peer in the `Snapshot` state. Using that state temporarily is
+        // the only way to suppress the append.
         let state = Self::replace_progress_state(node, peer, ProgressState::Snapshot);
         let outcome = node.step(message);
         if node.raft.state == StateRole::Leader {

@@ -1,21 +1,21 @@
 //! Lowers the rate of ticks and heartbeats while a group is idle.
 //!
-//! A tick every 100 ms wakes each replica, and so does every heartbeat and its response. On an idle
-//! server that is most of its CPU time. So an idle replica receives its ticks in batches, one batch for
-//! every 250 ms, and a leader sends the heartbeats of a batch in one packet.
+//! Every 100 ms, a tick wakes each replica, and so does each heartbeat and its response. On an idle
+//! server that is most of the CPU time. An idle replica therefore receives its ticks in one batch
+//! every 250 ms, and an idle leader sends the heartbeats of a batch in one packet.
 //!
-//! Each replica decides for itself. It returns to single ticks within two batches of an entry, an
-//! election, a missed heartbeat or a silent peer. So an election is always timed by single ticks. On
-//! average it follows the leader's failure as soon as in a busy group: the last heartbeat is 75 ms
-//! older, and the follower starts to count 75 ms later. The price is that a pause of an idle leader can
-//! cause an election after 650 ms instead of 800 ms.
+//! Each replica decides independently. It returns to single ticks within two batches of an entry,
+//! an election, a missed heartbeat or a silent peer, so elections are always timed by single ticks.
+//! On average, failover is as fast as in a busy group: the last heartbeat is 75 ms older, and the
+//! follower starts counting 75 ms later. The cost is that a pause of an idle leader can trigger an
+//! election after 650 ms instead of 800 ms.
 //!
-//! An idle group with one member is *dormant*, and gets no ticks at all. It has no peer to time out,
-//! so only its disk and its stamps are checked, every two seconds.
+//! An idle group with one member is *dormant* and gets no ticks at all, because it has no peer to
+//! time out. Its upkeep, such as the log scrub and the checks for disk space and rollback, runs
+//! every two seconds.
 //!
-//! Safety does not depend on this, because no read and no commit relies on time.
-//!
-//! Not here: the task that sends ticks (`busy`).
+//! Safety does not depend on any of this, because neither reads nor commits rely on time. The task
+//! that sends the ticks is in `busy`.
 
 use std::sync::atomic::Ordering;
 
@@ -29,7 +29,8 @@ use super::Driver;
 pub(super) const IDLE_AFTER_TICKS: u64 = 20;
 
 impl<R: Send + 'static> Driver<R> {
-    /// Asks for single ticks. It must precede a sync, so that peers learn in time that it is slow.
+    /// Switches to single ticks. Call it before a sync, so that peers learn in time if the sync is
+    /// slow.
     pub(super) fn note_activity(&mut self) {
         self.active_until = self.now + IDLE_AFTER_TICKS;
         self.shared.is_idle.store(false, Ordering::Relaxed);
@@ -61,8 +62,8 @@ impl<R: Send + 'static> Driver<R> {
         if has_heard_leader { 1 } else { batch }
     }
 
-    /// Counts only one tick of a batch against the peers that answered all that they were sent.
-    /// `previous` is the time before the batch.
+    /// Charges only one tick of a batch to the peers that have responded since `previous`, the time
+    /// before the batch.
     pub(super) fn extend_contacts(&mut self, previous: u64) {
         for peer in self.membership.members.keys() {
             if self.now > previous + 1 && self.routes.has_contact_since(*peer, previous) {

@@ -1,24 +1,24 @@
-//! The driver's part in taking over a received snapshot, which lies beside the state, complete and
-//! durable.
+//! Installs a received snapshot, which is complete and durable in a file beside the state file.
 //!
-//! ```text
-//!  raft steps its message --> a Ready with the snapshot --> apply renames the file and opens it
-//!      --> the log is reset, term and vote stay --> durable --> raft's responses leave
-//!      --> the installed flag is removed
-//! ```
+//! Installing must replace the state file and reset the log, and the two cannot change atomically.
+//! After a crash in between, the state would be ahead of the log, which normally means that the log
+//! has lost entries. So the new state file carries an `installed` flag that marks this case:
 //!
-//! Raft decides whether the snapshot is useful. If not, it is dropped with its file. From its Ready
-//! to the end, raft gets no other input: messages are lost and ticks do not count. This lasts as
-//! long as apply needs for its inbox.
+//! 1. Raft steps the `MsgSnapshot`. If it finds the snapshot stale, the file is dropped. Otherwise
+//!    it returns a Ready with the snapshot.
+//! 2. The apply thread renames the file, with its flag set, over the state file and opens it.
+//! 3. The log is reset to the snapshot's index and synced. The term and the vote are kept.
+//! 4. Raft's response is sent to the leader.
+//! 5. The apply thread clears the flag.
 //!
-//! Invariants:
-//! * The state file is renamed, with its installed flag, before the log is reset. The installed flag is removed after
-//!   that. So after a crash at any step, a start finds a state and what the log has to become (see
-//!   `group::open`).
-//! * Committed entries that were not applied are dropped, because the snapshot holds them. Their
-//!   proposers get `Unknown`.
+//! If a replica starts and finds the flag, it completes steps 3 and 5 (see `group::open`).
 //!
-//! Not here: receiving (see `group::incoming`), the file (see `store::SnapshotSource`).
+//! From the Ready until step 4, raft gets no other input: packets are dropped and ticks do not
+//! count. That lasts until the apply thread has worked through its inbox. Committed entries that
+//! were not passed to it yet are discarded, because the snapshot covers them. Their proposers get
+//! `Unknown`.
+//!
+//! See `snapshots` for the sender, and `group::incoming` for how the file is received.
 
 use std::sync::atomic::Ordering;
 
@@ -54,8 +54,7 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
 
-        // Everything that raft has ready goes first, so that its next Ready is about the snapshot
-        // alone.
+        // Process all pending work first, so that the next Ready contains only the snapshot.
         self.process_readies();
         let progress = received.progress();
         let (index, term) = (progress.applied_index, progress.applied_term);
@@ -80,11 +79,12 @@ impl<R: Send + 'static> Driver<R> {
         self.installing = Some(PendingInstall { ready, index, term, membership, received, reply });
     }
 
-    /// Continues with the snapshot that is being taken over. Returns whether it is still under way.
+    /// Advances the installation of a snapshot. Returns whether it is still in progress.
     pub(super) fn poll_install(&mut self) -> bool {
         let Some(installing) = &mut self.installing else { return false };
         if let Some(received) = installing.received.take() {
-            // Ask to be woken, then try. Otherwise space that appears in between would wake nothing.
+            // Request the wake-up before trying, so that it is not lost if the inbox drains in
+            // between.
             self.shared.backlogged.store(true, Ordering::Release);
             let apply = self.apply.as_ref().expect("a snapshot is refused once the end has begun");
             match apply.try_send(ApplyInput::Install(received)) {
@@ -124,7 +124,7 @@ impl<R: Send + 'static> Driver<R> {
         let _ = reply.send(Ok(()));
     }
 
-    /// Refuses all commands and reads, because this replica is taking over a snapshot.
+    /// Rejects all waiting commands and reads, because this replica is installing a snapshot.
     pub(super) fn refuse_all(&mut self) {
         let hint = self.leader_hint();
         for proposal in self.waiting.drain(..) {

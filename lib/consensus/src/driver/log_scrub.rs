@@ -1,11 +1,12 @@
-//! Finds corruption in the log while the state still holds the same entries.
+//! Finds corruption in the log while the state file still covers the same entries.
 //!
-//! Old entries are rarely read, and then mostly from the page cache. Bit rot in them would stay
-//! unnoticed until they are needed: by a peer that is behind, or to rebuild a corrupt state file. So
-//! the log is read from the medium once per scrub interval, in small steps.
+//! Old entries are rarely read, and then mostly from the page cache. Bit rot in them would go
+//! unnoticed until a lagging peer needs them, or a corrupt state file must be rebuilt. So the log
+//! is read from disk once per scrub interval, in small steps.
 //!
-//! Corrupt entries are not repaired but dropped. The log begins a new segment, and the old ones are
-//! recycled as soon as a checkpoint covers them. A peer or backup that needed them gets a snapshot.
+//! Corrupt entries are dropped instead of repaired. The log starts a new segment, and the old ones
+//! are recycled as soon as a checkpoint covers them. A peer or backup that needed them gets a
+//! snapshot.
 
 use std::sync::atomic::Ordering;
 
@@ -51,14 +52,14 @@ impl LogScrub {
         self.pass.is_some() || self.drop_through.is_some()
     }
 
-    /// Takes the next step of the scrub if it is due.
+    /// Runs the next step of the scrub if it is due.
     pub(super) fn step(&mut self, now: u64, node: &mut RawNode<LogStore>, shared: &GroupShared) {
         if now < self.due || self.drop_through.is_some() {
             return;
         }
         self.due = now + STEP_TICKS;
 
-        // Applied entries are durable, and are never cut.
+        // Applied entries are durable, and are never truncated.
         let log = node.store().log();
         let applied = node.raft.raft_log.applied.min(log.last_index());
         let (next, end) = self.pass.unwrap_or((0, applied + 1));

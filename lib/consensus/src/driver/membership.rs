@@ -1,19 +1,24 @@
-//! The driver's part in changes of membership: who may join, leave or lead, and when.
+//! Validates and drives membership changes and leadership transfers.
+//!
+//! A careless change can leave a group without a quorum, and then no further change can repair it.
+//! For example, promoting an unreachable learner in a group of one voter blocks every write. So the
+//! leader checks each change before it proposes it.
 //!
 //! ```text
-//!  change --> checked at the leader --> joint configuration --> committed
+//!  change --> checked by the leader --> joint configuration --> committed
 //!         --> entry that leaves it --> committed --> reply
 //! ```
 //!
-//! A learner is added in one step, because no quorum counts it. A change of the quorum goes through
-//! a joint configuration, which the leader leaves as soon as it has applied it. A new leader leaves
-//! one that it finds.
+//! A learner is added in one step, because it counts towards no quorum. Promotions and removals go
+//! through a joint configuration, which the leader leaves as soon as it has applied it. A new
+//! leader leaves one that its predecessor entered.
 //!
 //! Invariants:
-//! * One change at a time.
-//! * A change that would stop the group is refused unless forced. The last voter is never removed.
+//! * Only one change is in progress at a time.
+//! * A change that would leave no responding quorum is rejected, except for a forced removal. The
+//!   last voter is never removed.
 //!
-//! Not here: the list of members itself (see `members`).
+//! The list of members is in `members`.
 
 use std::sync::Arc;
 
@@ -34,9 +39,9 @@ use crate::shared::ChangeReply;
 /// The maximum number of entries that a learner may be behind when it is promoted.
 const PROMOTE_LAG_MAX: u64 = 1000;
 
-/// Ticks between two samples of the commit index. A member is behind if it lacks an entry of the
-/// older sample, which is five to ten seconds old. A number of entries would not do as the limit,
-/// because an idle group never reaches it and a busy one does for moments.
+/// Ticks between two samples of the commit index. A member is behind if it has not reached the
+/// older sample, which is five to ten seconds old. A limit on the number of entries would not work:
+/// an idle group never reaches it, and a busy one exceeds it briefly all the time.
 const COMMIT_SAMPLE_TICKS: u64 = 50;
 
 /// Election timeouts after which a transfer of leadership has failed.
@@ -52,7 +57,7 @@ pub(super) struct PendingConfChange {
     reply: ChangeReply,
 }
 
-/// A transfer of leadership under way.
+/// A leadership transfer in progress.
 pub(super) struct LeaderTransfer {
     to: u64,
     expires: u64,
@@ -89,8 +94,8 @@ impl<R: Send + 'static> Driver<R> {
                 if !membership.conf_state.learners.contains(raft_id) {
                     return refuse(format!("replica {raft_id} is not a learner"));
                 }
-                // A silent voter could block the quorum that leaves the joint configuration, and so
-                // every later change.
+                // An unresponsive voter could block the quorum that is needed to leave the joint
+                // configuration, and with it every later change.
                 if !self.is_active(*raft_id) {
                     return refuse(format!(
                         "replica {raft_id} is not responding, and as a voter it would block every \
@@ -151,7 +156,8 @@ impl<R: Send + 'static> Driver<R> {
             }
         };
 
-        // The replicas of a server that joins a cluster have an address only from then on.
+        // Record the current addresses. The replicas of a single server have none until it becomes
+        // part of a cluster.
         let mut membership = self.membership.clone();
         for member in membership.members.values_mut() {
             *member = self.routes.to(member.raft_id, &self.membership).unwrap_or(member).clone();
@@ -176,7 +182,7 @@ impl<R: Send + 'static> Driver<R> {
         let is_due =
             self.is_leader() && self.membership.is_joint() && !self.node.raft.has_pending_conf();
         if is_due && self.has_space_for(0) {
-            // If raft is too busy to take it, the next turn tries again.
+            // If raft drops the proposal, the next step retries.
             let _ = self.node.propose_conf_change(Vec::new(), ConfChangeV2::default());
         }
     }
@@ -189,7 +195,7 @@ impl<R: Send + 'static> Driver<R> {
             pending_change.is_committed = entry.term == pending_change.term
                 && entry.get_entry_type() == EntryType::EntryConfChangeV2;
             if !pending_change.is_committed {
-                // Raft logs an empty entry in place of a change that it refuses.
+                // Raft logs an empty entry in place of a change that it rejects.
                 let why = "another membership change is in progress: wait for it".to_owned();
                 self.reply_to_change(Err(ChangeError::Refused(why)));
                 return;
@@ -199,8 +205,8 @@ impl<R: Send + 'static> Driver<R> {
         pending_change.is_over |= pending_change.is_committed && !is_joint;
     }
 
-    /// Answers a finished change once this leader would take the next one, because it is applied
-    /// then.
+    /// Replies to a finished change once it is applied, so that the caller's next change is
+    /// accepted.
     pub(super) fn complete_change(&mut self) {
         if self.pending_change.as_ref().is_some_and(|pending_change| pending_change.is_over)
             && !self.node.raft.has_pending_conf()
@@ -215,7 +221,7 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Answers the change under way, because leadership is lost.
+    /// Replies to the change in progress after leadership was lost.
     pub(super) fn fail_change(&mut self) {
         let is_over =
             self.pending_change.as_ref().is_some_and(|pending_change| pending_change.is_over);
@@ -283,7 +289,7 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Hands leadership over before the end, if another voter can take it.
+    /// Starts a graceful stop. A leader first transfers leadership, if another voter is active.
     pub(super) fn begin_stop(&mut self) {
         let timeout = TRANSFER_TIMEOUTS * self.config.election_ticks as u64;
         self.stop_deadline = Some(self.now + timeout);
@@ -310,10 +316,11 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Makes a leader that was removed step down at once. It tells the others what is committed,
-    /// and asks the one that is furthest ahead to lead. Raft would let it lead on, and panics when
-    /// it stores or commits anything more. Raft must not be left with messages either, because this
-    /// may happen in the middle of a Ready.
+    /// Makes a leader that was removed from the group step down immediately. raft-rs would keep it
+    /// as leader, and panic at its next append or commit.
+    ///
+    /// The leader sends the commit index to the voters, and asks the most up-to-date one to
+    /// campaign. These messages bypass raft's queue, because this may run in the middle of a Ready.
     pub(super) fn step_down_if_removed(&mut self) {
         let me = self.node.raft.id;
         if !self.is_leader() || self.membership.contains(me) {
@@ -346,8 +353,8 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     pub(super) fn is_active(&self, raft_id: u64) -> bool {
-        // Half the time after which check-quorum ends a leader without answers, because the leader
-        // has to know earlier.
+        // Half of the check-quorum timeout, because the leader must notice a silent peer before it
+        // is deposed.
         let since = self.now.saturating_sub(self.config.election_ticks as u64 / 2);
         raft_id == self.node.raft.id || self.routes.has_contact_since(raft_id, since)
     }

@@ -1,32 +1,52 @@
-//! The raft thread: turns proposals into durable, committed entries, and exchanges messages with
-//! peers.
+//! The raft thread: turns proposals into durable, committed entries, and talks to peers.
 //!
-//! Everything that arrives during an append shares the next one and its fdatasync. So batches form
-//! by themselves, and a lone proposal does not wait. Each Ready is performed in the order that raft
-//! requires:
+//! # Group commit
+//!
+//! Every entry must be synced before it counts. With one fdatasync of 2 ms per command, a group
+//! could commit only 500 commands per second. Collecting commands for a fixed time would raise the
+//! throughput, but would delay a command that arrives alone.
+//!
+//! The driver uses no such timer. While it syncs, new proposals queue in its inbox. It then drains
+//! the inbox and proposes all of them together, so they share one append and one fdatasync:
 //!
 //! ```text
-//!  ready --> a leader's messages leave --> append entries, then hard state --> fdatasync
-//!        --> messages that promise what is durable now --> advance_append --> committed
-//!        --> apply thread
+//!  time      0 ms             2 ms                   4 ms
+//!  arrivals  A    B   C   D        E     F
+//!  log       |--- sync A -----|--- sync B, C, D -----|--- sync E, F ---|
 //! ```
 //!
-//! The driver is a step over inputs. It waits for nothing and reads no timer, because ticks are
-//! inputs like any other. It draws the election timeouts itself, because raft's own random numbers
-//! could not be repeated in a simulation.
+//! A does not wait for others, and batches grow with the load and with the latency of the disk. A
+//! batch is limited to 1,024 commands and to 4 MiB or a quarter of a segment, whichever is less.
 //!
-//! Apply may fall behind. Then batches wait here, and no further proposal is taken until apply has
-//! space again. This thread itself never waits for apply, because its peers need its heartbeats.
+//! # Processing a Ready
 //!
-//! Invariants:
-//! * Nothing is handed to apply that is not durable in the log.
-//! * A command is proposed only at the leader, and only if its record is certain to fit into the
-//!   log.
-//! * A proposer gets `NotLeader` only if its command will never have an effect: it was never
-//!   appended, or another entry is committed in its place. An entry that was merely overwritten
-//!   here may still be committed by others.
+//! raft-rs does no I/O. It returns the work to be done as a `Ready`, which the driver performs in
+//! this order:
 //!
-//! Not here: what is on disk (see `log`), replies of applied commands (see `apply`).
+//! 1. Send the leader's messages, so that the followers sync in parallel with the leader.
+//! 2. Pass the entries that are already committed to the apply thread.
+//! 3. Append the new entries, then the hard state (term, vote, commit index), and sync.
+//! 4. Send the messages that promise durability, such as votes and acknowledgements.
+//! 5. Call `advance_append`, and pass on the entries that are committed as a result.
+//!
+//! If the apply thread falls behind, committed batches queue in `outbox`, and no new command is
+//! proposed until it is empty. This thread never blocks on the apply thread, because its peers need
+//! its heartbeats.
+//!
+//! # Determinism
+//!
+//! The driver is a step function over its inputs. It sets no timers: time arrives as ticks, which
+//! are inputs like any other. It also chooses the election timeouts, because the simulator cannot
+//! reproduce the random numbers of raft-rs.
+//!
+//! # Invariants
+//!
+//! * Only entries that are durable in the log are passed to the apply thread.
+//! * A command is proposed only on the leader, and only if its record is certain to fit into the
+//!   log (see `admission`).
+//! * A proposer gets `NotLeader` only if its command will never take effect: it was never appended,
+//!   or another entry was committed at its index. An entry that was merely overwritten here may
+//!   still be committed by other replicas (see `pending`).
 
 mod admission;
 mod busy;
@@ -101,7 +121,7 @@ pub(crate) const APPLY_INBOX: usize = 4;
 /// The maximum bytes of committed entries in one Ready. A replay holds this much in memory at once.
 pub(crate) const READY_BYTES_MAX: u64 = 4 << 20;
 
-/// Ticks after which a read times out that no quorum has confirmed.
+/// Ticks after which a read times out if no quorum has confirmed it.
 const READ_TIMEOUT_TICKS: u64 = 30;
 
 /// The raft thread's state.
@@ -120,11 +140,11 @@ pub(crate) struct Driver<R> {
     syncs: SyncTimes,
     /// The tick at which this replica last became leader.
     leads_since: u64,
-    /// This replica has become leader, and has not looked yet whether its group is new.
+    /// This replica has become leader, and has not yet checked whether its group is new.
     may_be_new: bool,
     /// The last term in which this replica asked another one to lead because no quorum answered.
     partitioned_term: u64,
-    /// Taken from the inbox and not proposed yet. The permits limit their number.
+    /// Proposals from the inbox that are not in raft yet. `ProposalPermit` limits their number.
     waiting: VecDeque<Proposal<R>>,
     pending: PendingProposals<R>,
     reads: ReadIndexQueue,
@@ -215,7 +235,7 @@ impl<R: Send + 'static> Driver<R> {
         Arc::clone(&self.shared)
     }
 
-    /// Takes the first step. A sole voter becomes leader at once.
+    /// Runs the first step. A sole voter becomes leader immediately.
     pub(crate) fn begin(&mut self) {
         let _guard = AbortOnPanic;
         let conf_state = &self.membership.conf_state;
@@ -228,9 +248,8 @@ impl<R: Send + 'static> Driver<R> {
         self.clocks.compare(&self.membership, self.now, &self.shared);
 
         if alone && self.has_space_for_election() && self.may_campaign() {
-            // There is no other voter to disturb, so it need not wait for an election timeout. Raft
-            // refuses while a change of membership waits to be applied. The timeout then tries
-            // again.
+            // There is no other voter to disturb, so skip the election timeout. Raft does not
+            // campaign while a membership change is unapplied. The timeout then triggers a retry.
             if let Err(error) = self.node.campaign() {
                 tracing::warn!(group = %self.shared.name, %error, "cannot campaign");
             }
@@ -241,7 +260,8 @@ impl<R: Send + 'static> Driver<R> {
         self.make_progress();
     }
 
-    /// Processes all waiting inputs. Breaks when everything is applied and durable after a stop.
+    /// Processes all waiting inputs. Returns `Break` after a stop, once everything is applied and
+    /// durable.
     pub(crate) fn step(&mut self, inputs: &mut Vec<DriverInput<R>>) -> ControlFlow<()> {
         let _guard = AbortOnPanic;
         for input in inputs.drain(..) {
@@ -265,7 +285,7 @@ impl<R: Send + 'static> Driver<R> {
             DriverInput::Propose(proposal) => self.waiting.push_back(proposal),
             DriverInput::Read(reply) => self.reads.add(reply, self.now + READ_TIMEOUT_TICKS),
             DriverInput::ReadLog(after, reply) => drop(reply.send(self.read_log(after))),
-            // Raft must get no message between a Ready and its end. Lost messages are sent again.
+            // Raft must get no message while a Ready is outstanding. The sender will retry.
             DriverInput::Packet(_) if self.installing.is_some() => {}
             DriverInput::Packet(packet) if !is_closing => self.receive(*packet),
             DriverInput::Install(install) => self.install(*install),
@@ -327,7 +347,7 @@ impl<R: Send + 'static> Driver<R> {
         let is_candidate_next =
             !self.is_leader() && raft.election_elapsed + 1 >= self.election_ticks;
         if is_candidate_next && !self.may_campaign() {
-            // It forgets its leader, or it would refuse to vote for another one.
+            // Forget the leader, or this replica would not vote for another one.
             self.node.raft.become_follower(self.node.raft.term, 0);
         } else if !is_candidate_next || self.has_space_for_election() {
             self.node.tick();
@@ -338,8 +358,8 @@ impl<R: Send + 'static> Driver<R> {
         self.observe_raft_state();
     }
 
-    /// Does everything that can be done now. What apply has no space for waits, in raft or in the
-    /// inbox.
+    /// Does all work that is possible now. Work for which the apply thread has no space stays
+    /// queued.
     fn make_progress(&mut self) {
         if self.poll_install() {
             self.refuse_all();
@@ -362,8 +382,8 @@ impl<R: Send + 'static> Driver<R> {
                 let level = self.shared.status.lock().level;
                 self.propose_leader_id(level);
             }
-            // A batch is admitted only when the log holds everything before it, so nothing may wait
-            // in raft then.
+            // Admission counts the free space of the log, so everything that raft has accepted must
+            // be persisted first.
             if self.outbox.is_empty() && !self.waiting.is_empty() && !self.node.has_ready() {
                 self.propose_waiting();
             }
@@ -389,13 +409,13 @@ impl<R: Send + 'static> Driver<R> {
 
     // Elections.
 
-    /// Draws how long this replica waits before it calls an election.
+    /// Chooses a random election timeout.
     fn randomize_election_timeout(&mut self) {
         let base = self.config.election_ticks;
         let drawn = (wire::random::u64() % base as u64) as usize;
-        // A replica without space takes no commands and hands leadership over if another one could
-        // take them. So it waits longer, to let the others try first. Two such replicas must not
-        // try at the same time either.
+        // A replica without space would reject commands and transfer leadership again, so it waits
+        // longer to let the others campaign first. The timeout stays random, in case two replicas
+        // are full.
         let late = if self.admission.is_used_up() { (base + drawn) / 2 } else { drawn };
         self.election_ticks = base + late;
     }
@@ -411,7 +431,7 @@ impl<R: Send + 'static> Driver<R> {
             }
             self.on_role_change(before, now);
         }
-        // Raft has drawn a timeout of its own, which this replaces.
+        // Override the timeout that raft-rs has chosen.
         self.node.raft.set_randomized_election_timeout(self.election_ticks);
     }
 
@@ -526,12 +546,13 @@ impl<R: Send + 'static> Driver<R> {
                 self.shared.metrics.messages_unroutable.increment(messages.len() as u64);
                 continue;
             };
-            // The winner of an election then need not ask for the stamps.
+            // Send the stamps with the vote, which saves the winner a round trip.
             let is_vote = |it: &Message| it.get_msg_type() == MessageType::MsgRequestVoteResponse;
             let stamps = messages.iter().any(is_vote).then(|| self.stamps_to_show());
             let mut head = PacketHead { stamps, ..self.head_to(member) };
             if lane == Lane::Entries {
-                // Entries may wait for long, so what changes with time is left to the heartbeats.
+                // Entries may be queued for a long time, so only heartbeats carry the
+                // time-dependent fields.
                 (head.sent_ms, head.needed_after) = (0, None);
             }
             for packet in encode(&head, &messages) {
@@ -565,7 +586,7 @@ impl<R: Send + 'static> Driver<R> {
 
     // Reads.
 
-    /// Starts one check of the quorum for all reads that have arrived.
+    /// Starts one ReadIndex round for all reads that have arrived.
     fn begin_reads(&mut self) {
         if self.reads.is_empty() {
             return;
@@ -575,12 +596,11 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
 
-        // Until then raft would silently drop the request, and the rows here may lack acknowledged
-        // commands.
+        // Until an entry of this term is applied, raft may silently drop the request, and the rows
+        // may lack acknowledged commands.
         let is_caught_up =
             self.shared.leading.load(Ordering::Acquire) && self.node.raft.commit_to_current_term();
-        // The planted bug: a new leader takes its election for the quorum's consent, and reads what
-        // it has applied.
+        // The planted bug: a new leader skips the quorum check, and reads whatever it has applied.
         let early = !is_caught_up && wire::planted::read_before_term_start();
 
         if (is_caught_up || early) && self.reads.wants_round() {
@@ -631,7 +651,7 @@ impl<R: Send + 'static> Driver<R> {
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
         if let Err(error) = self.node.step(message) {
-            // Raft took none of them, because too much is uncommitted or leadership is being
+            // Raft dropped all of them, because too much is uncommitted or leadership is being
             // transferred.
             tracing::debug!(group = %self.shared.name, %error, "raft dropped proposals");
             let is_yielding = self.leader_transfer.is_some();
@@ -648,11 +668,11 @@ impl<R: Send + 'static> Driver<R> {
         self.pending.add(first, term, replies);
     }
 
-    /// Takes as many waiting commands as fit into a batch. Refuses those that the disk has no space
-    /// for.
+    /// Dequeues as many commands as fit into a batch. Rejects those for which there is no disk
+    /// space.
     fn admit_waiting(&mut self) -> (Vec<Entry>, Vec<Reply<R>>) {
         let admission = self.admission.own().max(self.quorum_admission());
-        // If only this disk lacks the space, another leader will soon take the command.
+        // If only this disk lacks the space, another leader will soon accept the command.
         let is_for_another =
             self.leader_transfer.is_some() || self.voter_with_more_space().is_some();
 
@@ -746,8 +766,8 @@ impl<R: Send + 'static> Driver<R> {
         self.send(light.take_messages());
         self.commit(light.take_committed_entries());
         if commit.is_some() && self.membership.is_alone(self.node.raft.id) {
-            // No other replica has the last entries, so damage to them must be noticed. Their
-            // replies are on the way.
+            // No other replica has the last entries, so their corruption must be detectable. Their
+            // replies do not wait for this write.
             self.node.mut_store().confirm_durable();
         }
         self.observe_raft_state();
@@ -805,14 +825,15 @@ impl<R: Send + 'static> Driver<R> {
 
         self.node.mut_store().evict_through(last);
         self.outbox.push(CommittedBatch { entries, replies, changes });
-        // Done before apply can announce them, so that a caller waiting for leadership finds the
-        // term in the status.
+        // Publish before the apply thread can announce leadership, so that a caller that waits for
+        // it finds the new term in the status.
         self.observe_raft_state();
         self.publish();
         self.flush_outbox();
     }
 
-    /// Gives the apply thread what it has space for.
+    /// Sends as many batches as fit into the apply thread's inbox, and throttles raft if many
+    /// remain.
     fn flush_outbox(&mut self) {
         self.outbox.flush(self.apply.as_ref(), &self.shared);
         let size_max = if self.outbox.is_long() { 0 } else { READY_BYTES_MAX };
@@ -823,8 +844,8 @@ impl<R: Send + 'static> Driver<R> {
 
     /// Tells raft what is applied and recycles what is checkpointed.
     fn maintain_log(&mut self) {
-        // This comes first, because the log must never begin after the index that raft knows to be
-        // applied.
+        // Load the checkpoint index first, so that it cannot exceed the applied index. The log must
+        // never start after the index that raft knows to be applied.
         let checkpoint = self.shared.checkpoint_index.load(Ordering::Acquire);
         let applied = self.shared.applied_index.load(Ordering::Acquire);
         if applied > self.node.raft.raft_log.applied {

@@ -2,7 +2,7 @@
 //!
 //! The apply thread can fall behind, but the raft thread must not block on it, because followers
 //! would miss its heartbeats. So committed batches queue here while the apply thread's inbox is
-//! full, and the apply thread wakes the raft thread when it takes the next one.
+//! full, and the apply thread wakes the raft thread whenever that inbox has space again.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -47,8 +47,8 @@ impl<R> ApplyOutbox<R> {
     pub(super) fn flush(&mut self, apply: Option<&Sender<ApplyInput<R>>>, shared: &GroupShared) {
         while let Some(batch) = self.batches.pop_front() {
             if let Some(batch) = try_send(apply, batch) {
-                // Ask to be woken, then try again. Otherwise space that appears in between would
-                // wake nothing.
+                // Request a wake-up and try again, so that the wake-up is not lost if the inbox
+                // drained in between.
                 shared.backlogged.store(true, Ordering::Release);
                 if let Some(batch) = try_send(apply, batch) {
                     self.batches.push_front(batch);

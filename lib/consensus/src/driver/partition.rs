@@ -1,11 +1,14 @@
-//! A leader that is cut off from its quorum asks the follower that is furthest ahead to lead.
+//! Speeds up failover when a leader can send to its followers but receives nothing from them.
 //!
-//! Without this the group would wait one to two election timeouts for raft's check of the quorum.
-//! Then the followers, which still get the leader's heartbeats, would wait one to two more. Raft
-//! lets any voter call an election at any time (Raft thesis, section 3.10, the message of a
-//! leadership transfer), so a mistaken leader costs only an election.
+//! In such a one-way partition, the followers still get heartbeats and start no election. The group
+//! would wait one to two election timeouts for check-quorum to depose the leader, and then one to
+//! two more for a follower to campaign.
 //!
-//! Not here: requested transfers (see `membership`), giving up leadership (raft's check-quorum).
+//! Instead, a leader that has not heard from a quorum sends `MsgTimeoutNow` to the most up-to-date
+//! voter, as in a leadership transfer (Raft thesis, section 3.10). Any voter may safely campaign at
+//! any time, so a false alarm costs only an election.
+//!
+//! Transfers on request are in `membership`.
 
 use raft::eraftpb::{Message, MessageType};
 use wire::storage::health::PROBE_INTERVAL;

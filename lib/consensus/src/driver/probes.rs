@@ -1,10 +1,10 @@
-//! The driver's part in fencing: sends probes, their responses, and announcements.
+//! Sends the probes, responses and announcements that `protocol::fencing` needs.
 //!
-//! Each of these is a packet without messages. A process that has just started announces itself to
-//! all members, even if it has a leader, because followers send nothing to one another. So all have
-//! verified it before its first vote or acknowledgement, which would not count while they probe.
-//!
-//! Not here: which process is trusted (see `fencing`).
+//! Each is a packet without Raft messages. Peers drop the packets of a restarted process until a
+//! *probe* of its known address shows that it is not a duplicate. Followers normally send nothing
+//! to one another, so the first packet between two of them would be a vote or a request for one,
+//! and dropping it would delay the election. A new process therefore announces itself to all
+//! members for its first two seconds, even if it has a leader.
 
 use wire::cluster::group::Member;
 use wire::cluster::peer::Lane;

@@ -1,13 +1,15 @@
-//! Decides how much of the log is kept for members and automatic backups that are behind.
+//! Decides how much of the log is kept for lagging members and automatic backups.
 //!
-//! The log is kept while a member lacks it, until that exceeds both 256 MiB and a tenth of the
-//! state. Then a snapshot costs little more. The leader tells its followers what is needed, because
-//! any of them may lead next.
+//! A replica could recycle its log at every checkpoint, but a peer that was down for a moment would
+//! then need a full snapshot. So entries are kept while a member or a backup lacks them, until they
+//! exceed both 256 MiB and a tenth of the state. Beyond that, a snapshot costs little more. The
+//! leader tells its followers which entries are needed, because any of them may lead next.
 //!
 //! Invariants:
-//! * The entries after a snapshot are kept while it is on its way and its peer catches up. Otherwise
-//!   a large state under steady writes would need one snapshot after the other.
-//! * Nothing is kept for peers that takes more space than the disk has left.
+//! * The entries after a snapshot are kept, regardless of that limit, while it is sent and while
+//!   its receiver catches up. Otherwise a large state under steady writes would need one snapshot
+//!   after another.
+//! * Entries are kept for peers only while the disk has space for them.
 
 use super::Driver;
 use crate::log::RETAINED_BYTES;
@@ -15,17 +17,17 @@ use crate::log::RETAINED_BYTES;
 /// What a replica knows about the needs of the other members.
 #[derive(Debug, Default)]
 pub(super) struct LogRetention {
-    /// What the leader last said: the entry after which some member needs the log.
+    /// The index after which some member needs the log, as last computed by the leader.
     pub(super) needed_after: u64,
-    /// The entry before this replica's log when it began to lead. A peer that has not answered since
-    /// is taken to need everything after it.
+    /// The index before this replica's first entry when it became leader. A peer that has not
+    /// responded since is assumed to need everything after it.
     pub(super) term_base: u64,
 }
 
 impl<R: Send + 'static> Driver<R> {
     /// Returns the index up to which the log may be recycled, and notes what peers need.
     pub(super) fn recyclable(&mut self, checkpoint: u64) -> u64 {
-        // The recycled segments may be the space that is missing. Peers that are behind then get a
+        // The disk is short of space, so recycle as much as possible. Lagging peers then get a
         // snapshot.
         let log = self.node.store().log();
         if log.is_short_of(self.admission.log_reserve_bytes())

@@ -1,10 +1,9 @@
-//! Where peers are, and when each was last heard.
+//! Tracks the current address of each peer, and when it was last heard from.
 //!
-//! A peer that moved says so in its next packet, before any entry changes the membership. So the
-//! address in its packets has priority. If all peers move at once, no packet arrives anywhere. Then the
-//! network's hints say where to send the first ones.
-//!
-//! Not here: who belongs to the group (see `members`), sending (the driver).
+//! The addresses in the membership can be outdated, and updating them needs a working quorum. So
+//! each packet carries its sender's address, which takes priority. If all peers move at the same
+//! time, no packet arrives anywhere. A silent peer is therefore tried at the address that the
+//! transport suggests (`PeerTransport::locate`), called a *hint*.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +12,10 @@ use wire::host::HostPort;
 
 use crate::members::Membership;
 
-/// The maximum number of peers whose own address is remembered. Some were added by entries that are
-/// still to come.
+/// The maximum number of peers whose self-reported address is remembered. It includes peers that
+/// were added by entries that have not arrived yet.
 const PEERS_MAX: usize = 16;
 
-/// Addresses and times of peers.
 #[derive(Default)]
 pub(super) struct PeerRoutes {
     /// Peers as they last described themselves.
@@ -34,7 +32,7 @@ impl PeerRoutes {
         self.last_contact.insert(raft_id, now);
     }
 
-    /// Takes in how a peer describes itself.
+    /// Records the address that a peer reports for itself.
     pub(super) fn note_peer(&mut self, peer: Member) {
         if self.peers.contains_key(&peer.raft_id) || self.peers.len() < PEERS_MAX {
             self.peers.insert(peer.raft_id, peer);

@@ -1,9 +1,11 @@
-//! A leader whose log is on a slow disk hands over to a voter with a healthy one.
+//! Transfers leadership away from a replica whose log is on a slow disk.
 //!
-//! Every command waits for the leader's sync, but only for the faster followers. So a slow disk costs
-//! nothing once another voter leads. Each packet says how long its sender's syncs take.
+//! Every command waits for the leader's sync, but only for the faster followers. So a slow disk on
+//! the leader delays all writes, while one slow follower delays none. Each packet reports how long
+//! its sender's syncs take. The leader steps aside after three seconds of consecutive slow syncs,
+//! if a quorum without it syncs more than eight times faster.
 //!
-//! Not here: a disk that hangs, for which the followers elect another leader.
+//! A disk that hangs needs no transfer, because the followers elect another leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +29,7 @@ pub(super) struct SyncTimes {
 }
 
 impl<R: Send + 'static> Driver<R> {
-    /// Notes a sync of the log, and asks another voter to lead if it was one of many slow ones.
+    /// Records the duration of a log sync, and how long this leader has been slow.
     pub(super) fn note_sync(&mut self, took: Duration) {
         self.syncs.own = took.max(self.syncs.own * 7 / 8).max(Duration::from_micros(1));
         let is_slow = self.is_leader() && took >= SLOW_SYNC_MIN && self.faster(took).is_some();

@@ -1,19 +1,34 @@
-//! The driver's part in sending snapshots: to which peers, when, and what raft learns of it.
+//! Sends snapshots to peers that need entries which the log has already recycled.
 //!
-//! ```text
-//!  raft wants one for a peer --> apply pins a checkpoint --> raft is given its index
-//!      --> raft's message --> a task streams message, head and rows --> raft learns the outcome
-//! ```
+//! Suppose that a follower stopped at entry 1,000, and the leader's log now starts at 50,000. The
+//! follower needs the state itself. raft-rs expects a snapshot to be the payload of one message,
+//! but the state may be far larger than memory, and the raft thread must not block while it is
+//! read.
 //!
-//! Raft asks again with every heartbeat until it gets a snapshot, so no request is remembered here.
-//! A large state takes hours to send and to merge, so a transfer has no deadline. It goes on while
-//! the peer's packets report progress.
+//! So raft sees only the snapshot's metadata, and the rows are streamed separately:
+//!
+//! 1. Raft asks `LogStore` for a snapshot. It gets "temporarily unavailable", and the request is
+//!    noted. Raft asks again after every heartbeat, so a request may safely be dropped.
+//! 2. The apply thread makes a checkpoint, say at entry 60,000, and pins it. That gives a
+//!    consistent view while writes continue.
+//! 3. At its next request, raft gets that index and emits a `MsgSnapshot`.
+//! 4. The driver intercepts the message. A task streams it to the peer, followed by the snapshot's
+//!    header and rows.
+//! 5. The peer builds a new state file (`group::incoming`) and installs it (`install`).
+//! 6. The driver reports the outcome to raft, which continues with entry 60,001. The log has kept
+//!    the entries from there on (see `retention`).
+//!
+//! A large state takes hours to send and to merge, so a transfer has no deadline. It is cancelled
+//! if the peer's packets report no progress for a minute. Failed transfers are retried with
+//! exponential backoff.
 //!
 //! Invariants:
-//! * One snapshot per peer, [`TRANSFERS_MAX`] in all, each read piece by piece.
-//! * Every end is reported to raft. Without a report raft would never send to that peer again.
+//! * There is at most one transfer per peer and [`TRANSFERS_MAX`] in total. Each is read piece by
+//!   piece.
+//! * Once raft has emitted the message, the outcome is always reported to it. Otherwise it would
+//!   never send to that peer again.
 //!
-//! Not here: the stream's bytes (see `store::SnapshotSource`), taking one in (see `install`, `incoming`).
+//! The stream format is in `store::SnapshotSource`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,12 +47,12 @@ use crate::members::conf_state_of;
 use crate::protocol::packet::encode_call;
 use crate::shared::{DriverInput, SnapshotEvent};
 
-/// The maximum number of snapshots under way. Each pins pages of the state file and reads at the
-/// disk's speed.
+/// The maximum number of concurrent transfers. Each pins pages of the state file and reads at full
+/// disk speed.
 const TRANSFERS_MAX: usize = 2;
 
-/// Ticks that raft has to take a prepared snapshot. After that it is dropped, because its view
-/// keeps pages from reuse.
+/// Ticks after which a prepared snapshot is dropped if raft has not asked for it, because it keeps
+/// pages from being reused.
 const PREPARED_TIMEOUT_TICKS: u64 = 30;
 
 /// Ticks after a failure before a peer is sent another snapshot. The pause doubles with each
@@ -50,11 +65,11 @@ const BACKOFF_TICKS_MAX: u64 = 300;
 /// Ticks to wait for the report of a task that has ended. A task that panicked sends none.
 const REPORT_TIMEOUT_TICKS: u64 = 10;
 
-/// Ticks without progress, a minute, after which a peer is given up. That holds while it takes a
-/// snapshot, and while it catches up afterwards.
+/// Ticks without progress (one minute) after which the leader stops waiting for a peer, both during
+/// a transfer and while the peer catches up afterwards.
 const PROGRESS_TIMEOUT_TICKS: u64 = 600;
 
-/// All snapshots for peers.
+/// The outgoing snapshot transfers, and the peers that recently had one.
 #[derive(Default)]
 pub(super) struct SnapshotTransfers {
     by_peer: BTreeMap<u64, SnapshotTransfer>,
@@ -77,9 +92,9 @@ struct SnapshotTransfer {
 
 enum TransferStage {
     Preparing,
-    /// Raft may have it until this tick.
+    /// Waits until this tick for raft to ask for it.
     Prepared(Box<SnapshotSource>, u64),
-    /// The peer's count of steps, and the tick at which it last changed.
+    /// The peer's progress counter, and the tick at which it last changed.
     Streaming(u64, u64),
 }
 
@@ -91,7 +106,8 @@ struct SnapshotBackoff {
 }
 
 impl SnapshotTransfers {
-    /// Returns the lowest index that a snapshot on its way, or a peer that catches up, has reached.
+    /// Returns the lowest index after which a transfer, or a peer that is catching up, needs the
+    /// log.
     pub(super) fn oldest_index(&self) -> Option<u64> {
         let sent = self
             .by_peer
@@ -106,7 +122,7 @@ impl SnapshotTransfers {
         self.backoffs.get(&to).map(|backoff| backoff.reason.clone())
     }
 
-    /// Records the count of steps that a peer has reported.
+    /// Records the progress counter that a peer has reported.
     pub(super) fn note_steps(&mut self, from: u64, steps: u64, now: u64) {
         if let Some(transfer) = self.by_peer.get_mut(&from)
             && matches!(transfer.stage, TransferStage::Streaming(known, _) if known != steps)
@@ -142,8 +158,8 @@ impl SnapshotTransfers {
         let has_peer = [&roles.voters, &roles.learners, &roles.voters_outgoing]
             .iter()
             .any(|ids| ids.contains(&to));
-        // Apply may lag behind the entry that added the peer. The peer would refuse a snapshot from
-        // before it.
+        // The apply thread may not have reached the entry that added the peer. The peer would
+        // reject a snapshot in which it is not a member.
         if !has_peer || head.applied_index + 1 < node.store().log().first_index() {
             self.by_peer.remove(&to);
             return;
@@ -162,8 +178,7 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Stops all snapshots, because this replica no longer leads, and they would be refused at
-    /// their end.
+    /// Cancels all transfers after leadership was lost, because their receivers would reject them.
     pub(super) fn abort_all(&mut self, node: &mut RawNode<LogStore>) {
         for (_, transfer) in std::mem::take(&mut self.by_peer) {
             transfer.task.abort();
@@ -224,7 +239,7 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     pub(super) fn on_snapshot_event(&mut self, to: u64, number: u64, event: SnapshotEvent) {
-        // The outcome of a snapshot that was given up no longer matters.
+        // Ignore events of a transfer that was cancelled.
         if self.snapshots.by_peer.get(&to).is_none_or(|transfer| transfer.number != number) {
             return;
         }
@@ -242,7 +257,7 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Streams the snapshot that was made for the receiver of `message`, because raft has taken it.
+    /// Starts streaming the prepared snapshot for which raft has emitted `message`.
     pub(super) fn stream_snapshot(&mut self, message: Message) {
         let to = message.to;
         self.node.mut_store().snapshot_requests().prepared.remove(&to);
@@ -266,7 +281,8 @@ impl<R: Send + 'static> Driver<R> {
         let (shared, scans) = (Arc::clone(&self.shared), Arc::clone(&self.shared.scans));
 
         let task = self.config.spawner.spawn(async move {
-            // The damage must not spread, and a replica with peers does not go on with it either.
+            // The corruption must not spread, and a replica with peers must not keep running with
+            // it.
             let on_damage = move |error: &SnapshotError| {
                 shared.db.read().as_ref().inspect(|db| db.health().write_marker());
                 fatal(&shared.name, "this replica's rows cannot be sent", error)
@@ -321,7 +337,7 @@ impl<R: Send + 'static> Driver<R> {
         self.observe_raft_state();
     }
 
-    /// Gives up snapshots that raft does not take or that make no progress, and tasks that have
+    /// Cancels snapshots that raft has not asked for, that make no progress, or whose task has
     /// ended without a report.
     pub(super) fn tick_snapshots(&mut self) {
         let now = self.now;
@@ -359,7 +375,7 @@ impl<R: Send + 'static> Driver<R> {
             self.note_sent(to, Err(Failure::new(Status::Retry, reason)));
         }
 
-        // Forget peers that have left, have caught up, or have stopped to.
+        // Forget peers that have left, have caught up, or have stalled.
         let progress = self.node.raft.prs();
         let caught_up = self.shared.checkpoint_index.load(Ordering::Acquire);
         self.snapshots.backoffs.retain(|to, _| {

@@ -1,16 +1,32 @@
-//! The driver's part in noticing that metadata went back in time.
+//! Keeps a rolled-back replica from leading or from overwriting newer entries.
+//!
+//! A *stamp* identifies an entry that a node knows to be committed (see `history`). Suppose that
+//! voters A and B are restored from old VM snapshots, while C is current. A and B form a quorum, so
+//! plain Raft could elect A, which would then try to replace C's committed entries. Two rules
+//! prevent that:
+//!
+//! * A replica that lacks the entry of one of its node's stamps votes, but does not campaign. A
+//!   leader that learns of such a stamp steps down. Unless voters have lost entries, Raft would not
+//!   elect that replica anyway.
+//! * A follower ignores appends and heartbeats until the leader has *accepted* its stamps, by
+//!   finding all of them in its own log or history.
 //!
 //! ```text
-//!  follower: its node's stamps ----------> leader: are all in my log or my history?
-//!            takes entries from now on <-- "accepted", in the head of each packet
+//!  follower                                        leader
+//!     |-- stamps, with a vote or as a response ------>|  checks its log and history
+//!     |<-- accepted_run_id, in every packet header ---|
+//!  accepts entries from now on
 //! ```
 //!
-//! Invariants:
-//! * A replica that lacks a stamp of its node votes, but does not lead. Raft would not elect it
-//!   either, unless voters have lost entries.
-//! * A follower takes nothing from a leader that lacks one of its node's stamps.
+//! In the example, C never follows A. Once the nodes of A and B know a newer stamp, only C can
+//! campaign, and the other two catch up from it.
 //!
-//! Not here: stopping the group, which needs a read barrier (see `group::serve`).
+//! An acceptance is valid for one term and until the follower restarts, which changes its random
+//! run ID. A restarted follower may have been rolled back, so the leader also resets its match
+//! index and probes its log again.
+//!
+//! `group::serve` stops the group if the leader itself turns out to lack a stamp. This module also
+//! reads the log for automatic backups.
 
 use std::collections::BTreeMap;
 
@@ -27,25 +43,25 @@ use crate::log::Log;
 use crate::protocol::fencing::random_id;
 use crate::protocol::packet::{PacketHead, encode};
 
-/// Ticks after its start during which a replica waits for the others of its node to open. Their
-/// disks may hang.
+/// Ticks after startup during which a replica delays campaigning until the other replicas of its
+/// node have opened. The wait is limited because their disks may hang.
 const OPENING_TICKS_MAX: u64 = 50;
 
-/// Bytes of entries after which an answer to a backup ends.
+/// The maximum bytes of entries in one reply to a backup.
 const READ_BYTES: u64 = 1 << 20;
 
-/// What a replica knows about stamps.
 #[derive(Debug, Default)]
 pub(super) struct StampChecks {
     /// The peers whose stamps it has accepted in this term, each with its run id.
     pub(super) accepted: BTreeMap<u64, u64>,
-    /// It leads, and has not logged its id yet.
+    /// This replica leads, and has not logged its leader ID yet.
     pub(super) needs_id: bool,
     /// The version of the node's stamps that it has last compared as a leader.
     checked_version: u64,
 }
 
-/// Returns a position at or before the entry `index`, which is not before `applied`.
+/// Returns the position of the entry `index`, or the closest earlier one that is known. The result
+/// is never before `applied`.
 pub(crate) fn position_in_log(log: &dyn Log, applied: Position, index: u64) -> Position {
     let mut position = applied;
     for (at, leader) in log.leaders() {
@@ -68,7 +84,8 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Returns whether this replica has an entry, committed or not, or knows that it was given up.
+    /// Returns whether this replica has an entry, committed or not, or a recovery has superseded
+    /// it.
     fn has(&self, shown: Position) -> bool {
         let (log, applied) = (self.node.store().log(), self.shared.status.lock().position);
         // A history that cannot be read proves nothing.
@@ -90,8 +107,8 @@ impl<R: Send + 'static> Driver<R> {
             && self.lacking_stamps().is_empty()
     }
 
-    /// Steps down if the node has learned of an entry that this leader lacks. Without a leader, it
-    /// publishes what this replica lacks.
+    /// Steps down if the node has learned of an entry that this leader lacks. While there is no
+    /// leader, publishes the stamps that this replica lacks.
     pub(super) fn check_stamps(&mut self) {
         let version = self.config.stamps.version();
         if self.is_leader()
@@ -126,7 +143,7 @@ impl<R: Send + 'static> Driver<R> {
         if !is_asked || self.stamps.accepted.get(&from) == Some(&run_id) {
             return;
         }
-        // Waiting messages rely on what an earlier process of the peer has acknowledged.
+        // Flush queued messages first. They rely on what the peer's previous process acknowledged.
         self.process_readies();
         if !wire::planted::old_voter_leads() && !shown.iter().all(|position| self.has(*position)) {
             return;
@@ -147,13 +164,14 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Removes the messages of a leader that has not accepted the stamps, and shows them to it.
+    /// Drops the messages of a leader that has not accepted this node's stamps, and sends it the
+    /// stamps.
     pub(super) fn drop_unaccepted(&mut self, head: &PacketHead, messages: &mut Vec<Message>) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgTimeoutNow};
         if head.accepted_run_id == self.shared.run_id {
             return;
         }
-        // Raft tells the leader of an earlier term that it is deposed.
+        // Keep messages of earlier terms, so that raft tells their sender that it is deposed.
         let (count, term) = (messages.len(), self.node.raft.term);
         messages.retain(|message| {
             message.term < term

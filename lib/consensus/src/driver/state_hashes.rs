@@ -1,8 +1,12 @@
-//! State hashes: what each replica's rows hashed to after the same entry, to find one whose rows
-//! are wrong.
+//! Detects replicas whose rows have diverged.
 //!
-//! Not here: the hashes themselves (see `store`), what becomes of a replica that is wrong (see
-//! `shared`).
+//! Raft guarantees identical logs, but a bug in `apply` or bad memory can still produce different
+//! rows with valid checksums. So every replica samples its *state hash*, a hash over all rows (see
+//! `store`), at the same indices: by default every 10,000 entries. The samples travel in packet
+//! headers, and each replica forwards those of the others, so that followers can be compared too.
+//!
+//! Any mismatch is logged and counted. It does not show which side is wrong, so a replica is
+//! quarantined only if a majority of the voters agree on another hash (see `replica::quarantine`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,13 +61,13 @@ impl StateHashes {
             .collect()
     }
 
-    /// Takes in a hash that a peer sent.
+    /// Records a hash that a peer sent.
     pub(super) fn note(&mut self, sample: StateHashSample) {
         self.hashes.entry(sample.index).or_default().insert(sample.raft_id, sample.hash);
         self.drop_oldest();
     }
 
-    /// Takes in this replica's own hashes, but none older than what is kept.
+    /// Records this replica's own hashes, except those older than the indices that are kept.
     fn note_own(&mut self, me: u64, samples: Vec<StateHashSample>) {
         for sample in samples {
             let oldest = self.hashes.keys().next().copied();
@@ -87,8 +91,8 @@ impl StateHashes {
         self.hashes.clear();
     }
 
-    /// Reports each peer with other rows at the same index. Ends this replica for good if most
-    /// voters agree on others.
+    /// Reports each peer with a different hash at the same index. Quarantines this replica if a
+    /// majority of the voters agree on another hash.
     pub(super) fn check(&mut self, me: u64, voters: &[u64], shared: &GroupShared) {
         self.note_own(me, shared.hash_samples());
         let found = self.compare(me, voters);

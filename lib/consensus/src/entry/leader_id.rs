@@ -1,6 +1,5 @@
-//! The entry with a random id that each leader logs first.
-//!
-//! Not here: what it is for (see `history`).
+//! The entry with a random ID that each leader logs after its election, for rollback detection (see
+//! `history`).
 
 /// The beginning of the entry with a leader's id. No command of OM or SCM begins with a zero.
 const PREFIX: &[u8] = b"\0leader";

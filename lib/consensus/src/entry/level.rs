@@ -1,14 +1,17 @@
 //! The log entry that raises a group's feature level.
 //!
-//! It is a normal entry that no state machine sees. Each later command is applied at the new level.
-//! The state file and snapshots have the level as their format number, so a program that does not
-//! support it refuses them.
+//! During a rolling upgrade, replicas run different versions but must produce identical rows. The
+//! *feature level* selects the rules by which commands are applied. It is raised by a log entry, so
+//! all replicas switch at the same index. The state machine does not see that entry. The state file
+//! and snapshots use the level as their format number, so a version that does not support it
+//! rejects them.
 //!
 //! Every replica starts empty at [`FeatureLevel::INITIAL`], and the first leader raises the level
 //! before it logs a command. Only versions before 0.4.0 logged commands at the initial level. Their
 //! rules are not implemented here, so such *obsolete commands* are never applied.
 //!
-//! Not here: what the levels mean (`wire::cluster::upgrade`), when they are raised (docs/design/0041).
+//! See `wire::cluster::upgrade` for what the levels mean, and
+//! docs/design/consensus.md#feature-levels for when they are raised.
 
 use std::borrow::Borrow;
 
@@ -38,7 +41,7 @@ fn level_of_entry(data: &[u8]) -> Option<FeatureLevel> {
     Some(FeatureLevel(u32::from_le_bytes(data.strip_prefix(PREFIX)?.try_into().ok()?)))
 }
 
-/// An entry that this program cannot apply, with its index.
+/// An entry that this version cannot apply, with its index.
 #[derive(Debug)]
 pub(crate) enum UnsupportedEntry {
     Obsolete(u64),
@@ -54,8 +57,8 @@ impl From<UnsupportedEntry> for StoreError {
     }
 }
 
-/// Raises `level` if the entry at `index` says so. Returns false if the entry is a command.
-/// Fails if this program can apply neither.
+/// Raises `level` if the entry at `index` says so. Returns false if the entry is a command. Fails
+/// for an obsolete command or an unknown level.
 pub(crate) fn apply(
     level: &mut FeatureLevel,
     index: u64,

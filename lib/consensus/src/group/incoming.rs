@@ -1,21 +1,22 @@
-//! A snapshot that is being received: checked first, written to a file beside the state, never held
-//! in memory whole.
+//! Receives a snapshot from the leader into a new state file.
+//!
+//! A snapshot may be larger than memory, and the transfer may fail at any point. So the rows are
+//! streamed to disk, and the current state is not touched until the new file is complete and
+//! durable.
 //!
 //! ```text
-//!  call --> packet with raft's message, checked like any packet
-//!       --> the snapshot's head, which must agree with the message
-//!       --> rows into sorted runs --> merged into a file beside the state, durably --> the driver
+//!  call --> packet with the MsgSnapshot, validated like any packet
+//!       --> the snapshot's header, which must match the message
+//!       --> rows into sorted runs --> merged into a new state file --> driver::install
 //! ```
 //!
-//! If it is dropped at any point, nothing is left behind. The sender repeats a failed one after a
-//! pause.
+//! A transfer that is dropped leaves no files behind. The sender retries it after a backoff.
 //!
 //! Invariants:
-//! * One snapshot at a time.
-//! * The disk keeps the space that a follower's log needs. A snapshot can be sent again, but an
-//!   entry cannot be refused.
+//! * Only one snapshot is received at a time.
+//! * Receiving leaves enough free space for the log, and fails otherwise.
 //!
-//! Not here: taking it over (see `driver::install`), the stream's bytes (see `store::SnapshotSource`).
+//! See `driver::snapshots` for the sender, and `store::SnapshotSource` for the stream format.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -59,7 +60,7 @@ pub(crate) struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Checks what precedes the rows. Returns the reason if the snapshot is refused.
+    /// Validates the message and the header. Returns the reason if the snapshot is rejected.
     pub(crate) fn begin(
         config: &IncomingConfig,
         shared: &GroupShared,
@@ -136,7 +137,7 @@ fn is_member(roles: &MemberRoles, raft_id: u64) -> bool {
         .any(|ids| ids.contains(&raft_id))
 }
 
-/// Runs a piece of work off the reactor.
+/// Runs `work` on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotError> + Send + 'static,
 ) -> Result<T, Failure> {

@@ -1,8 +1,9 @@
-//! A handle to a replicated group: proposes to it, reads from it, reports its status, and accepts
-//! packets from peers.
+//! `Group`, the handle to one replica: proposals, linearizable reads, status and peer packets.
 //!
-//! Not here: its settings (see `config`), opening (see `open`), the threads' work (see `driver`,
-//! `apply`).
+//! The handle runs on the caller's task. It enforces the limits on proposals, validates incoming
+//! packets, and passes both to the raft thread (see `driver`). `prepare`, `rebuild` and `open`
+//! implement startup, `incoming` receives snapshots, `scrubber` verifies the state file, and
+//! `serve` handles the requests of nodes about rollback detection and backups.
 
 pub(crate) mod incoming;
 pub(crate) mod logger;
@@ -44,16 +45,17 @@ use crate::shared::{
 };
 use crate::status::{GroupStatus, Leadership};
 
-/// Why a packet is dropped as long as it is not known whether its process is the peer.
+/// The reason for dropping a packet while its sender is being verified (see `protocol::fencing`).
 const UNVERIFIED_SENDER: &str =
     "its sender has a new incarnation, and its address is still being verified";
 
-/// Why a packet of a second process under one raft id is refused.
+/// The reason for rejecting a packet from a second process with the same raft id.
 const DUPLICATE_SENDER: &str = "another process runs under its sender's raft id, at the address \
                                 where that replica is known: stop one of the two, and wipe the \
                                 directory of the one that was copied";
 
-/// How long a check of the term waits. Its packets may be lost, and an ordinary read repeats its own.
+/// How long a term check waits before the read falls back to ReadIndex. A term check does not
+/// retransmit lost packets, but ReadIndex does.
 const TERM_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A handle to a replicated group. Clones share it. The group stops when the last one is dropped.
@@ -73,7 +75,7 @@ struct GroupInner<R> {
 }
 
 impl<R> GroupInner<R> {
-    /// Checks whether the messages behind this head may be read.
+    /// Checks the sender and receiver in a packet header, before its messages are parsed.
     fn admit(&self, head: &PacketHead) -> Result<(), &'static str> {
         if head.group != self.shared.name {
             return Err("it is for another group");
@@ -141,18 +143,20 @@ impl<M: StateMachine> Clone for Group<M> {
 
 impl<R> Drop for GroupInner<R> {
     fn drop(&mut self) {
-        // The threads end by themselves. If the inbox is full, they see the flag soon.
+        // The threads stop on their own. If the inbox is full, they see the flag soon.
         self.shared.stop_wanted.store(true, Ordering::Release);
         let _ = self.inbox.try_send(DriverInput::Stop);
     }
 }
 
 impl<M: StateMachine> Group<M> {
-    /// Opens or creates the group, recovers it and starts its threads. The replay goes on after
-    /// this returns (see [`Group::wait_leader`]). Blocking: call it off the reactor.
+    /// Opens or creates the replica, runs crash recovery and starts its threads. The replay
+    /// continues after this returns (see [`Group::wait_leader`]). Blocking: do not call it from an
+    /// async task.
     ///
     /// # Errors
-    /// Says what the operator can do.
+    /// If the settings are invalid, or the directory is locked, damaged or incompatible. The error
+    /// says what the operator can do.
     pub fn open(config: GroupConfig, mut machine: M) -> Result<Group<M>, OpenError> {
         config.check()?;
         check_tables(M::TABLES);
@@ -172,7 +176,7 @@ impl<M: StateMachine> Group<M> {
         self.propose_with(command, Priority::Ordinary).await
     }
 
-    /// Proposes a command that frees space. A full disk takes it as long as the reserve lasts.
+    /// Proposes a command that frees space. A full disk accepts it while the reserve lasts.
     ///
     /// # Errors
     /// As [`Group::propose`].
@@ -183,7 +187,7 @@ impl<M: StateMachine> Group<M> {
         self.propose_with(command, Priority::Freeing).await
     }
 
-    /// Proposes a command.
+    /// Proposes a command whose `priority` decides whether a nearly full disk accepts it.
     ///
     /// # Errors
     /// As [`Group::propose`].
@@ -218,8 +222,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Raises the group's feature level, unless it is as high already. A replica whose program does
-    /// not support the level stops at its entry.
+    /// Raises the group's feature level, unless it is at least `level` already. A replica whose
+    /// version does not support the level stops when it reaches the entry.
     ///
     /// # Errors
     /// As [`Group::propose`], and [`ProposeError::UnknownLevel`].
@@ -241,12 +245,12 @@ impl<M: StateMachine> Group<M> {
         Ok(())
     }
 
-    /// Returns a linearizable view. It holds every command acknowledged before the call. With
-    /// peers, a quorum confirms that this replica still leads.
+    /// Returns a linearizable view, which reflects every command acknowledged before the call. With
+    /// peers, a quorum first confirms that this replica still leads.
     ///
     /// # Errors
-    /// If this replica does not lead or has stopped, if no quorum answers in time, or if a disk knows
-    /// of entries that the group lacks.
+    /// If this replica does not lead or has stopped, if no quorum responds in time, or if a
+    /// rollback was detected.
     pub async fn read(&self) -> Result<Arc<ReadView>, ReadError> {
         self.confirm_leadership().await?;
         self.confirmed_view()
@@ -278,8 +282,7 @@ impl<M: StateMachine> Group<M> {
             return Err(ReadError::Stopped);
         }
 
-        // No other replica can have taken leadership from a sole voter, and what was acknowledged
-        // is applied here.
+        // A sole voter cannot have been deposed, and has applied everything that was acknowledged.
         if shared.alone.load(Ordering::Acquire) && shared.leading.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -298,8 +301,9 @@ impl<M: StateMachine> Group<M> {
         Ok(self.handle.shared.fresh_view()?)
     }
 
-    /// Returns the bytes of a backup of what this replica has applied when the first piece is asked
-    /// for. Any replica can make one. After an error, the bytes so far are no backup.
+    /// Streams a backup of the state that this replica has applied when the first piece is
+    /// requested. Any replica can make one. If the stream yields an error, discard the bytes so
+    /// far.
     pub fn backup(&self, speed: ScanSpeed) -> SnapshotStream {
         let (shared, cluster_id) = (Arc::clone(&self.handle.shared), self.handle.cluster_id);
         let begin = async move {
@@ -315,7 +319,7 @@ impl<M: StateMachine> Group<M> {
         Box::pin(stream::once(begin).flatten())
     }
 
-    /// Returns the share of the disk's time in which all scans of this replica's state must stay.
+    /// Returns the budget of disk time that all scans of this replica's state share.
     pub fn scans(&self) -> &ScanShare {
         &self.handle.shared.scans
     }
@@ -326,8 +330,8 @@ impl<M: StateMachine> Group<M> {
         db.as_ref().map(|db| db.health().take_named_rows()).unwrap_or_default()
     }
 
-    /// Returns whether this node's clock agrees with its peers' median to half a minute. If it does
-    /// not, a leader must do nothing that depends on time.
+    /// Returns whether this node's clock is within 30 seconds of its peers' median. If not, a
+    /// leader must do nothing that depends on time.
     pub fn is_clock_trusted(&self) -> bool {
         self.handle.shared.clock_is_trusted.load(Ordering::Acquire)
     }
@@ -339,8 +343,8 @@ impl<M: StateMachine> Group<M> {
         GroupStatus { is_leader: shared.leading.load(Ordering::Acquire), ..status }
     }
 
-    /// Resolves when this replica leads and has applied an entry of its term. The log is replayed
-    /// then.
+    /// Resolves when this replica leads and has applied an entry of its term. By then, the log has
+    /// been replayed.
     ///
     /// # Errors
     /// If the group stops before that.
@@ -352,12 +356,12 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Follows which replica leads. The receiver ends, with an error, when the group stops.
+    /// Subscribes to leadership changes. The receiver returns an error once the group has stopped.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.handle.shared.follow_leadership()
     }
 
-    /// Returns a member, to turn a hint into an address.
+    /// Returns a member with its last known address, for example to resolve a `NotLeader` hint.
     pub fn member(&self, raft_id: u64) -> Option<Member> {
         // These have the addresses at which the members were last seen.
         let infos = self.handle.shared.member_infos.lock();
@@ -398,8 +402,8 @@ impl<M: StateMachine> Group<M> {
         self.handle.shared.membership.lock().former.contains(&self.handle.raft_id)
     }
 
-    /// Ends the process because this replica's rows are wrong, as peers or checksums show. It is
-    /// not opened again.
+    /// Ends the process because this replica's rows are wrong, as peers or checksums show. The
+    /// replica cannot be opened again.
     pub fn quarantine(&self, why: &str) -> ! {
         self.handle.shared.quarantine(why)
     }
@@ -412,7 +416,7 @@ impl<M: StateMachine> Group<M> {
         self.request_change(|reply| DriverInput::Change(change, reply)).await
     }
 
-    /// Hands leadership to a voter. Returns when that voter leads.
+    /// Transfers leadership to a voter. Returns when that voter leads.
     ///
     /// # Errors
     /// Why it does not lead, or that the outcome is unknown.
@@ -420,7 +424,7 @@ impl<M: StateMachine> Group<M> {
         self.request_change(|reply| DriverInput::Transfer(raft_id, reply)).await
     }
 
-    /// Hands leadership to `raft_id`, or to the voter that is furthest ahead.
+    /// Transfers leadership to `raft_id`, or to the voter that is furthest ahead.
     ///
     /// # Errors
     /// As [`Group::transfer_leadership`].
@@ -456,14 +460,15 @@ impl<M: StateMachine> Group<M> {
         self.handle.shared.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Lets a tick pass, where [`GroupConfig::tick`] is zero. Returns whether the replica noticed.
+    /// Advances time by one tick, for use when [`GroupConfig::tick`] is zero. Returns false if the
+    /// tick could not be queued.
     pub fn tick(&self) -> bool {
         self.handle.inbox.try_send(DriverInput::Ticks(1, Arc::default())).is_ok()
     }
 
-    /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable
-    /// checkpoint and closes. The directory can be opened again when this returns. Later proposals
-    /// get [`ProposeError::Unknown`].
+    /// Transfers leadership if possible, finishes the work in progress, makes a checkpoint and
+    /// closes the files. The directory can be opened again when this returns. Later proposals get
+    /// [`ProposeError::Unknown`].
     pub async fn shutdown(&self) {
         let mut phase = self.handle.shared.phase.subscribe();
         // An error means that the threads are gone.
@@ -486,7 +491,7 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         let handle = &self.handle;
         let packet = match decode(&batch, |head| handle.admit(head)) {
             Ok(packet) => packet,
-            // It is lost like any other packet. The sender need not know: a restarted process is
+            // Treat it as a lost packet. The sender need not know, because a restarted process is
             // unverified only briefly.
             Err(UNVERIFIED_SENDER) => return Ok(()),
             Err(why) => {
@@ -508,7 +513,7 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         }
         match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {
             Ok(()) => Ok(()),
-            // Raft sends again what still matters.
+            // Raft retransmits whatever is still needed.
             Err(_) => Err(Failure::new(Status::Retry, "this replica is busy or stopping")),
         }
     }
@@ -534,8 +539,8 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
     }
 }
 
-/// Returns the bytes of a backup of a checkpoint. Damage that it meets begins a scrub, which
-/// reports or repairs it.
+/// Streams a backup of a checkpoint. If it finds corruption, it requests a scrub, which reports or
+/// repairs it.
 fn backup_stream(
     shared: &Arc<GroupShared>,
     source: SnapshotSource,

@@ -1,16 +1,22 @@
-//! Opens a group: brings state and log together, and starts the threads.
+//! Startup: checks that the state file and the log are consistent, and starts the threads.
 //!
-//! At the start the state says which entry it holds durably, and the log has the entries after it.
-//! They must fit: the log begins at or before the entry after the applied one, and has the applied
-//! one with its term. Then everything up to the applied entry was committed, whatever the log says,
-//! and raft hands out the rest again. That is the replay. If they do not fit, one of them lost
-//! acknowledged entries, and opening is refused.
+//! After a crash, the state file is at its last checkpoint and the log has the entries after it.
+//! Suppose that the checkpoint is at entry 900, and the log holds entries 801 to 1000. Everything
+//! up to 900 was committed, even if the commit index in the log is older. Raft delivers the entries
+//! from 901 again as they are known to be committed. That is the *replay*.
 //!
-//! Invariants:
-//! * raft's `applied` starts at the durable applied index, never at the commit index. Otherwise the
-//!   entries in between would never be applied.
+//! The log must continue the state: it must start at or before entry 901, and have the same term
+//! for entry 900. Otherwise one of the two has lost acknowledged entries, and opening fails. Two
+//! cases are repaired first:
 //!
-//! Not here: a damaged state (see `prepare`), the threads' work (see `driver`, `apply`).
+//! * A crash interrupted the installation of a snapshot. The log is reset (see `driver::install`).
+//! * The log is corrupt, but nothing that is still needed was lost. It is rewritten (see
+//!   `log::scan`).
+//!
+//! Invariant: raft's `applied` starts at the checkpoint, never at the commit index. Otherwise the
+//! entries in between would never be applied.
+//!
+//! `prepare` handles a corrupt state file.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -58,7 +64,7 @@ const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 1;
 
-/// The maximum number of messages on their way to one peer. So at most 32 MiB are unacknowledged.
+/// The maximum number of appends in flight to one peer, so at most 32 MiB are unacknowledged.
 const INFLIGHT_MAX: usize = 32;
 
 /// The shortest and the longest interval at which the apply thread checks whether a checkpoint is
@@ -69,10 +75,10 @@ const APPLY_TICKS: std::ops::RangeInclusive<Duration> =
 /// Slots in the raft thread's inbox for inputs other than proposals, such as wake-ups and a stop.
 const INBOX_EXTRA: usize = 1024;
 
-/// Bytes of entries that the search for obsolete commands reads at once.
+/// Bytes of entries per read in the search for obsolete commands.
 const SCAN_PAGE_BYTES: u64 = 64 << 10;
 
-/// What opening found.
+/// The open files of a replica after crash recovery.
 pub(super) struct RecoveredReplica {
     reserve: Arc<SpaceReserve>,
     pub(super) state: StateFile,
@@ -90,7 +96,7 @@ pub(super) struct PreparedReplica {
     pub(super) replay_end: u64,
 }
 
-/// Opens the files in the directory, or creates them, and brings state and log together.
+/// Opens or creates the files in the directory, and checks that the log continues the state.
 pub(super) fn recover<M: StateMachine>(
     config: &GroupConfig,
 ) -> Result<RecoveredReplica, OpenError> {
@@ -144,8 +150,8 @@ pub fn read_log(config: &GroupConfig) -> Result<Vec<raft::eraftpb::Entry>, OpenE
     Ok(log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?)
 }
 
-/// Opens the log. If it is damaged and nothing is lost, a new one takes its place. It is never cut
-/// back, because the replica has acknowledged its entries.
+/// Opens the log. A corrupt log is rewritten if nothing was lost. It is never truncated at the
+/// corruption, because the replica has acknowledged the entries after it.
 fn open_log(
     config: &LogConfig,
     raft_id: u64,
@@ -184,8 +190,8 @@ fn create_files<M: StateMachine>(config: &GroupConfig) -> Result<(), OpenError> 
     create_log(config)
 }
 
-/// Finishes the takeover of a snapshot that a crash interrupted after the state was replaced. The
-/// log is reset if it does not hold the entry that the rows end with. Then the installed flag is removed.
+/// Completes a snapshot installation that a crash interrupted after the state file was replaced.
+/// Resets the log unless it continues the snapshot, and then clears the `installed` flag.
 fn finish_snapshot_install(
     dir: &Path,
     state: &StateFile,
@@ -312,7 +318,7 @@ pub(super) fn start<M: StateMachine>(
     }
     start_driver(&config, driver, raft_inbox, raft_sender.clone(), replica)?;
 
-    // The driver begins when it is first called, and it is called when its inbox has an input.
+    // The driver runs only when its inbox has an input, so trigger its first step.
     let _ = raft_sender.try_send(DriverInput::Wake);
     tracing::info!(
         group = %config.name,
@@ -358,7 +364,7 @@ fn start_driver<R: Send + 'static>(
         }
         let flow = driver.step(inputs);
         if flow.is_break() {
-            // Only now may another process take the directory, and only now does a shutdown return.
+            // Release the directory lock before a shutdown returns.
             running = None;
             shared.note_stopped();
         }
@@ -442,8 +448,8 @@ fn make_node(
     };
 
     let found = log.hard_state();
-    // The commit index is not synced for its own sake, but everything that was applied was
-    // committed.
+    // The commit index is not synced separately and may be stale, but everything that was applied
+    // was committed.
     let commit = found.commit.max(progress.applied_index);
     let hard_state = HardState { commit, ..found.clone() };
 

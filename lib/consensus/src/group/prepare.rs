@@ -1,13 +1,14 @@
-//! Gets a replica's state ready for its threads: opens it, and rebuilds it if it is damaged and has
-//! an automatic backup.
+//! Opens a replica's state file at startup, and rebuilds it first if it is corrupt.
+//!
+//! A sole voter that finds corruption while it runs writes a marker file and exits, so that the
+//! rebuild happens here. Corruption can also be found while opening. A rebuild needs an automatic
+//! backup (see `rebuild`).
 //!
 //! ```text
-//!  no marker, and the state opens -------------------> go on
-//!  a marker, or damage --> rebuild --> done ---------> open again
-//!                                --> impossible -----> open the damaged state
+//!  no marker, and the state opens -----------------------> continue
+//!  a marker, or corruption --> rebuild --> done ---------> open the new state
+//!                                      --> impossible ---> open the corrupt state
 //! ```
-//!
-//! Not here: bringing state and log together (see `open`).
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use crate::machine::StateMachine;
 use crate::members::{Membership, conf_state_of};
 use crate::replica::{ReplicaDir, io_error, quarantine};
 
-/// What has happened in this start before the state is opened.
+/// Whether the state file was rebuilt during this startup.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RebuildOutcome {
     NotTried,
@@ -34,7 +35,7 @@ enum RebuildOutcome {
     Impossible,
 }
 
-/// Opens a replica, and lets `machine` take over its rows.
+/// Opens a replica, and lets `machine` load its rows.
 pub(super) fn prepare<M: StateMachine>(
     config: &GroupConfig,
     machine: &mut M,

@@ -1,18 +1,23 @@
-//! Rebuilds the damaged state file of a sole voter from its automatic backup.
+//! Rebuilds the corrupt state file of a sole voter from its automatic backup.
+//!
+//! A sole voter has no peer to send it a snapshot. But `apply` is deterministic, so the backup's
+//! snapshot and entries reproduce the rows. The backup lags by about a second, and the live log
+//! supplies the rest.
 //!
 //! ```text
-//!  snapshot + entries --> state.new --> checked on the medium --> renamed to state.redb
-//!                         the live log must hold all the rest
+//!  snapshot + entries --> state.new --> read back and verified --> renamed to state.redb
+//!                         the live log must hold all later entries
 //! ```
 //!
-//! The live log is not changed. The start that follows replays it as usual, in the same era.
+//! The live log is not modified, and startup then replays it as usual. Unlike a recovery (see
+//! `recovery`), a rebuild loses nothing, needs no operator, and continues the same history.
 //!
 //! Invariants:
-//! * The damaged file is replaced only when the new one and the live log are known to hold every
-//!   acknowledged entry. Otherwise the damaged file may be the best that is left.
-//! * A crash at any step leaves the backup and the log as they were, so the next start begins again.
+//! * The corrupt file is replaced only if the new one and the live log are known to hold every
+//!   acknowledged entry. Otherwise it may be the best copy that is left.
+//! * A crash at any step leaves the backup and the log unchanged, so the next start can try again.
 //!
-//! Not here: when a rebuild is tried (see `prepare`), how the backup is kept (see `backup`).
+//! `prepare` decides when to rebuild.
 
 use platform::database::pages::{Commit, ReadFrom};
 use platform::disk::{OpenMode, is_process_error};
@@ -30,8 +35,8 @@ use crate::recovery::replay::{receive, replay};
 use crate::replica::io_error;
 use crate::replica::setup::{open_reserve, state_config};
 
-/// The maximum number of rebuilds in a row after which damage is soon found again. Then the machine
-/// is at fault, and the start is refused instead of being repeated for ever.
+/// The maximum number of consecutive rebuilds that are soon followed by new corruption. Beyond it
+/// the hardware is probably failing, so startup fails instead of looping.
 const UNPROVEN_REBUILDS_MAX: u64 = 3;
 
 /// Why a state was not rebuilt.
@@ -39,7 +44,7 @@ const UNPROVEN_REBUILDS_MAX: u64 = 3;
 pub(super) enum RebuildError {
     /// The backup or the log lacks something, so another attempt would fail too.
     Impossible(String),
-    /// The start is refused. A later one may succeed.
+    /// Startup fails, but a later attempt may succeed.
     Refused(OpenError),
 }
 

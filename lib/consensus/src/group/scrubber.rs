@@ -1,16 +1,19 @@
 //! The worker that scrubs a replica's state file.
 //!
-//! A scrub reads the file past the page cache. It begins when its interval has passed, however often
-//! the replica has started since, and as soon as a reader has met damage. It names the damaged rows.
-//! A sole voter with a backup then ends for a rebuild. Other replicas report the damage, and their
-//! node replaces those that have peers.
+//! Rows that are rarely read, or are served from a cache, can be corrupt on disk for a long time
+//! without being noticed. A scrub reads a pinned checkpoint, bypassing the page cache, and lists
+//! the corrupt rows. It starts when a reader has hit corruption, or when the scrub interval has
+//! passed. The time of the last scrub is stored, so restarts do not reset the interval.
 //!
-//! A replica with peers does not end for damage that only the scrub has met. It may be needed for
-//! the quorum, and it still answers correctly from its caches. The members of a group divide the
-//! scrub interval among them by the wall clock, so that they do not begin together.
+//! If a scrub finds corruption, a sole voter with a backup stops to rebuild its state file. Other
+//! replicas report the corruption. One that has peers is replaced by its node, but keeps running
+//! until then, because the quorum may need it and its caches still give correct results.
+//!
+//! The members of a group divide the interval into wall-clock slots, so that their scrubs do not
+//! start together.
 //!
 //! Invariant: nothing is written after [`StateScrubber::stop`], because another process may then
-//! have the directory.
+//! own the directory.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,17 +30,17 @@ use wire::status::{Failure, Status};
 use crate::config::GroupConfig;
 use crate::shared::GroupShared;
 
-/// The rest between two turns that find nothing to do.
+/// The pause between two checks while no scrub is due.
 const IDLE_REST: Duration = Duration::from_secs(1);
 
-/// No scrub is due this soon after a start, while the caches fill, or after one that was
-/// interrupted.
+/// The delay before a periodic scrub after startup, while the caches fill, and after an interrupted
+/// scrub.
 const SCRUB_DELAY: Duration = Duration::from_secs(600);
 
-/// The last part in this many of a member's time for scrubs is not used, because clocks differ.
+/// No scrub starts in the last 1/N of a member's slot, to allow for clock skew.
 const SLOT_MARGIN_PARTS: u64 = 8;
 
-/// Looks after the state file of one replica.
+/// Scrubs the state file of one replica.
 pub(super) struct StateScrubber {
     config: GroupConfig,
     shared: Arc<GroupShared>,
@@ -45,7 +48,6 @@ pub(super) struct StateScrubber {
     jobs: Mutex<Option<ScrubState>>,
 }
 
-/// What the scrubber is doing.
 struct ScrubState {
     scrub: Option<(PinnedCheckpoint, Walk)>,
     /// When the last complete scrub began. `None` until its marker was read.
@@ -60,12 +62,12 @@ struct ScrubState {
     damage: Option<String>,
 }
 
-/// The outcome of a turn.
+/// The outcome of one iteration.
 struct ScrubStep {
     bytes: u64,
     /// Whether a scrub can begin as soon as it has a checkpoint.
     is_due: bool,
-    /// The speed of the next turn. `None` if nothing is left to do.
+    /// The speed of the next iteration. `None` if nothing is left to do.
     speed: Option<ScanSpeed>,
     /// What an operator should know.
     problem: Option<String>,
@@ -82,7 +84,7 @@ impl Worker for ScrubWorker {
     type Owner = StateScrubber;
 
     fn spec(&self, scrubber: &StateScrubber) -> Spec {
-        // Failures are logged when they are found, and reported at every turn.
+        // Failures are logged when they are found, and reported in every iteration.
         let essential = Some("a paused scrub would make the state file grow without limit");
         let rest = if self.speed.is_some() { Duration::ZERO } else { IDLE_REST };
         Spec { essential, is_quiet: true, ..Spec::new(scrubber.config.worker_name, "bytes", rest) }
@@ -92,7 +94,7 @@ impl Worker for ScrubWorker {
         let Self { is_due, speed } = std::mem::take(self);
         let pinned = if is_due { Some(scrubber.shared.pin_checkpoint().await) } else { None };
 
-        // A turn that only looks for work does not wait for the other scans.
+        // An iteration that only checks for work does not wait for the other scans.
         let (own, speed) = (Arc::clone(scrubber), speed.unwrap_or(ScanSpeed::Full));
         let turn = scrubber.shared.scans.step(speed, move |_| own.turn(pinned)).await?;
         let Some(ScrubStep { bytes, is_due, speed, problem }) = turn else {
@@ -124,13 +126,13 @@ impl StateScrubber {
         scrubber
     }
 
-    /// Waits for the current turn, and discards what is unfinished.
+    /// Waits for the current iteration, and discards an unfinished scrub.
     pub(super) fn stop(&self) {
         self.jobs.lock().take();
     }
 
-    /// Begins the scrub whose checkpoint was pinned, or takes one step of it, or looks whether one is
-    /// due. Returns `None` once the group has stopped.
+    /// Starts a scrub if `pinned` is set. Otherwise advances the current scrub, or checks whether
+    /// one is due. Returns `None` once the group has stopped.
     fn turn(&self, pinned: Option<Result<PinnedCheckpoint, SnapshotError>>) -> Option<ScrubStep> {
         let mut jobs = self.jobs.lock();
         let jobs = jobs.as_mut()?;
@@ -193,7 +195,8 @@ impl StateScrubber {
         match stepped {
             Ok(Some(bytes)) => return bytes,
             Ok(None) => match jobs.damaged_row.take() {
-                // The service of a sole voter names the rows, and an operator can delete them.
+                // On a sole voter, the service lists the corrupt rows, and an operator can delete
+                // them.
                 Some(_) if self.shared.alone.load(Ordering::Acquire) => {
                     jobs.last_scrub_ms = Some(jobs.scrub_begun_ms);
                 }
@@ -208,7 +211,8 @@ impl StateScrubber {
             // The error says nothing about the file, so the scrub begins again.
             Err(error) => {
                 tracing::info!(group, cause = with_causes(&error), "the scrub was interrupted");
-                // It may have been begun by a request, so the next one is due whatever its date.
+                // It may have been requested out of schedule, so make the next one due regardless
+                // of the interval.
                 jobs.last_scrub_ms = Some(0);
                 jobs.not_before_ns = after_delay(&self.config);
             }
@@ -229,7 +233,7 @@ impl StateScrubber {
         self.write_scrub_note([0, 0]);
     }
 
-    /// Reads on. Returns the bytes, or `None` if the scrub has ended.
+    /// Scrubs the next part. Returns the bytes read, or `None` if the scrub has finished.
     fn scrub_step(
         &self,
         (checkpoint, walk): &mut (PinnedCheckpoint, Walk),
@@ -247,7 +251,7 @@ impl StateScrubber {
             checkpoint.health().name_row(table, &row_key);
             let row = damaged_row.insert(StoreError::Corrupt { table, row_key });
             checkpoint.health().found_damaged_rows(row);
-            // This scrub is the one that the damage asks for.
+            // Corruption requests a scrub, but one is already running.
             checkpoint.health().take_scrub_request();
         }
         Ok(stepped)

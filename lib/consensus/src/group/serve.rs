@@ -1,9 +1,16 @@
-//! A leader's answers to nodes: it judges their stamps, and gives their backups what they lack.
+//! Handles the requests of nodes to the leader: checks their stamps, and feeds their backups.
 //!
-//! Invariant: a stamp stops the group only if a quorum has confirmed this leader after the stamp
-//! arrived. A deposed leader lacks entries too.
+//! A *stamp* identifies a committed entry, and is recorded outside the group (see `history`). If
+//! all voters are rolled back together, they agree with one another, and only the stamps on other
+//! disks reveal the loss. So every two seconds, each node sends its stamps to the leader. If one is
+//! not in the history, the group rejects all reads and proposals, which keeps it from serving stale
+//! metadata or deleting live blocks. Otherwise the reply identifies the newest entry, which the
+//! node records as its next stamp.
 //!
-//! Not here: which disks keep backups (see `backup::placement`).
+//! Invariant: a stamp stops the group only if a quorum confirmed this leader after the stamp
+//! arrived. A deposed leader may also lack committed entries, and would raise a false alarm.
+//!
+//! `backup::placement` decides which disks keep backups.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -81,7 +88,7 @@ impl<M: StateMachine> Group<M> {
             }
         }
         shared.note_conflicts(&shown.node, &verdict.foreign);
-        // A stamp from a history that went back would stop the right one later.
+        // Issue no stamps from a rolled-back history. They would later stop the correct one.
         if verdict.foreign.is_empty() && !shared.conflicts().is_empty() {
             return Err(Failure::new(
                 Status::Retry,
@@ -92,7 +99,7 @@ impl<M: StateMachine> Group<M> {
         let members = self.info().members;
         let is_alone = shared.alone.load(Ordering::Acquire);
         let mut backups = shared.backups.lock();
-        // Other nodes get no stamp before all have had time to show theirs.
+        // Other nodes get no new stamp until all nodes have had time to send theirs.
         let is_own =
             shown.node.is_empty() || (is_alone && shown.disks.iter().any(|it| it.has_replica));
         verdict.backup_disks = backups.assign(shown, status.term, &members, is_alone);
@@ -132,7 +139,7 @@ impl<M: StateMachine> Group<M> {
     }
 }
 
-/// Returns a piece of a snapshot, which is the next one or the last one again.
+/// Returns the requested piece of a snapshot, which must be the next one or a retry of the last.
 async fn next_piece(
     transfer: Option<Arc<tokio::sync::Mutex<SnapshotTransfer>>>,
     piece: u64,

@@ -1,15 +1,29 @@
-//! Reads that wait for a quorum to confirm that this replica still leads.
+//! Batches linearizable reads into ReadIndex rounds (Raft thesis, section 6.4).
 //!
-//! All reads that arrive before a round begins share it: one heartbeat to all peers with a context
-//! of its own. A round never answers a read that arrived after it began. Lost heartbeats do no
-//! harm, because raft repeats the newest context with every heartbeat, and its confirmation counts
-//! for all earlier rounds.
+//! In a *round*, the leader sends a heartbeat with a unique context to all peers. If a quorum
+//! responds, no newer leader had been elected when the round started. One round per read would be
+//! wasteful, so all waiting reads share the next round.
 //!
-//! Invariants:
-//! * A read is answered only by a round that began after it, and only while this replica leads in
-//!   the round's term.
+//! A read must not join a round that has already started:
 //!
-//! Not here: asking (see `driver`), the view that is then read (see `shared`).
+//! ```text
+//!  round 1 starts --> the followers respond --> a new leader commits a write
+//!                 --> read R arrives --> the delayed responses to round 1 arrive
+//! ```
+//!
+//! Round 1 succeeds, but R would miss the write. So R waits for round 2, which fails.
+//!
+//! Lost heartbeats are harmless. Raft repeats the newest context with every heartbeat, and its
+//! confirmation covers all earlier rounds.
+//!
+//! A confirmed read does not wait for the apply thread. A leader acknowledges a command only after
+//! applying it, and starts no round before it has applied an entry of its own term. So its rows
+//! already reflect every acknowledged command.
+//!
+//! Invariant: a read succeeds only through a round that started after it arrived, and only while
+//! this replica leads in that round's term.
+//!
+//! The driver starts the rounds (`Driver::begin_reads`).
 
 use std::collections::VecDeque;
 
@@ -17,10 +31,10 @@ use tokio::sync::oneshot;
 
 use crate::error::ReadError;
 
-/// The maximum number of rounds under way. More reads wait for the next one.
+/// The maximum number of rounds in flight. Further reads wait until one completes.
 const ROUNDS_MAX: usize = 64;
 
-/// A reader that waits.
+/// The channel back to a waiting reader.
 pub(crate) type ReadReply = oneshot::Sender<Result<(), ReadError>>;
 
 struct PendingRead {
@@ -34,7 +48,7 @@ struct ReadIndexRound {
     reads: Vec<PendingRead>,
 }
 
-/// All reads that are not answered.
+/// The reads that wait for a round to start or to be confirmed.
 #[derive(Default)]
 pub(crate) struct ReadIndexQueue {
     waiting: Vec<PendingRead>,
@@ -63,7 +77,7 @@ impl ReadIndexQueue {
         self.last_number.to_be_bytes().to_vec()
     }
 
-    /// Answers the reads of a round that a quorum has confirmed, and those of all earlier rounds.
+    /// Completes the reads of a confirmed round, and those of all earlier rounds.
     pub(crate) fn confirm(&mut self, context: &[u8]) {
         let Ok(number) = context.try_into().map(u64::from_be_bytes) else { return };
         while self.rounds.front().is_some_and(|round| round.number <= number) {
@@ -72,15 +86,14 @@ impl ReadIndexQueue {
         }
     }
 
-    /// Refuses all reads, because this replica does not lead.
+    /// Fails all reads with `NotLeader`.
     pub(crate) fn refuse(&mut self, hint: Option<u64>) {
         let reads =
             self.rounds.drain(..).flat_map(|round| round.reads).chain(self.waiting.drain(..));
         reads.for_each(|read| respond(read, Err(ReadError::NotLeader { hint })));
     }
 
-    /// Answers the reads that have timed out. Their rounds stay, because raft may still confirm
-    /// them.
+    /// Fails the reads that have timed out. Their rounds stay, because raft may still confirm them.
     pub(crate) fn expire(&mut self, now: u64) {
         let lists = self.rounds.iter_mut().map(|round| &mut round.reads).chain([&mut self.waiting]);
         for list in lists {

@@ -1,13 +1,17 @@
-//! Confirms that this replica still leads, without the raft thread of any replica.
+//! Confirms that this replica still leads, without involving the raft thread of any replica.
 //!
-//! That thread answers no heartbeat while it syncs the log, so an ordinary read waits for busy disks.
-//! Here the leader asks each voter whether it still follows, and the network's task answers from what
-//! the raft thread has published. This is Raft's argument for a read index, and no lease.
+//! A raft thread answers no heartbeat while it syncs the log, so a ReadIndex round (see `reads`) is
+//! as slow as the disks under write load. A *term check* avoids that. Each raft thread publishes
+//! its term and leader in a `TermView`. The leader asks each voter "do you follow me in term T?",
+//! and the task that receives the packet answers from that view.
+//!
+//! The safety argument is that of ReadIndex. A newer leader needs the votes of a quorum, which
+//! overlaps with the quorum that answered. A voter in both would have published the newer term, and
+//! would not have answered. So no other leader had been elected when the check started.
 //!
 //! Invariants:
-//! * The raft thread publishes a new term before its vote in that term leaves. So if a quorum
-//!   answers, no other leader had been elected when the check began.
-//! * An answer counts only for the question that it names.
+//! * The raft thread publishes a new term before it sends its vote in that term.
+//! * An answer counts only for the question whose random number it repeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -20,14 +24,14 @@ use wire::cluster::peer::{Lane, PeerTransport};
 
 use crate::protocol::packet::{PacketHead, TermCheck, encode};
 
-/// Nanoseconds after which a view is no longer used. Voters whose disks hang look dead to an operator,
-/// who may recover the group without them.
+/// Nanoseconds after which a view expires. Voters whose disks hang must stop confirming reads,
+/// because they look dead to an operator, who may recover the group without them.
 const VIEW_TTL_NS: u64 = 10_000_000_000;
 
 /// What the raft thread has published.
 #[derive(Default)]
 pub(crate) struct TermView {
-    /// When, by the steady clock.
+    /// The time of publication, by the monotonic clock.
     pub(crate) published_ns: u64,
     pub(crate) term: u64,
     /// The leader's raft id, 0 if unknown.
@@ -39,11 +43,11 @@ pub(crate) struct TermView {
     pub(crate) transport: Option<Weak<dyn PeerTransport>>,
 }
 
-/// Both sides of the checks of one replica.
+/// Sends the term checks of one replica, and answers those of its peers.
 #[derive(Default)]
 pub(crate) struct TermChecks {
     view: Mutex<Arc<TermView>>,
-    /// Who waits for the raft ids that answer, by the random number of the question.
+    /// For each open question, by its random number, the channel for the raft ids that answer.
     waiting: Mutex<BTreeMap<u64, mpsc::Sender<u64>>>,
 }
 
@@ -102,7 +106,7 @@ impl TermChecks {
         }
     }
 
-    /// Takes a question or an answer of a verified peer.
+    /// Handles a question or an answer from a verified peer.
     pub(crate) fn receive(&self, from: u64, check: TermCheck) {
         match check {
             TermCheck::Question { term, number } => {

@@ -1,18 +1,19 @@
-//! Terms of leadership: what a daemon does only while its replica leads.
+//! Runs a service's background work only while its replica leads.
+//!
+//! Leader-only work often keeps state in memory. That state is stale once another replica has led,
+//! even if this one is elected again. So the work is tied to a single term:
 //!
 //! ```text
-//!   this replica leads term T --> `begun` returns T, and the daemon starts its work
-//!   it does not, or leads T'  --> `ended` returns, and the daemon drops that work
+//!   this replica leads term T --> `begun` returns T, and the service starts its work
+//!   it does not, or leads T'  --> `ended` returns, and the service drops that work
 //! ```
 //!
-//! A term that begins and ends between two polls is skipped, because only the newest state counts.
+//! A term that starts and ends between two polls is skipped, because only the newest state counts.
 //!
 //! Invariants:
-//! * `begun` returns only once an entry of the term is applied here, so that the daemon reads
-//!   complete rows.
-//! * After `LeaderTask::stop` nothing that it started still runs.
-//!
-//! Not here: who leads (`driver`), what a leader knows and does (the daemons).
+//! * `begun` returns only after an entry of the term is applied here, so the service sees every
+//!   command of earlier terms.
+//! * `LeaderTask::stop` returns only after the task has ended.
 
 use std::future::Future;
 

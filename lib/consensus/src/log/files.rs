@@ -1,12 +1,16 @@
-//! The log's files: segment headers, names, zero-filling, renames that survive a power cut.
+//! The log's files: names, segment headers, preallocation and crash-safe renames.
 //!
-//! `log.<epoch>` is a segment of the log. `spare.<n>` is a file of a segment's size that waits to
-//! become one. `preparing` is an unfinished spare. `anew` is a new log that is about to replace a
-//! damaged one, whose segments are then renamed to `damaged.<epoch>`. A file has a segment's name
-//! only while its header is durable and right. So a bad header in a segment means damage, and a bad
-//! header in a spare means nothing.
+//! | name | content |
+//! | --- | --- |
+//! | `log.<epoch>` | a segment; the *epoch* is its sequence number |
+//! | `spare.<n>` | a preallocated or recycled file that will become a segment |
+//! | `preparing` | a file that is still being filled |
+//! | `anew` | a rewritten log that is about to replace a corrupt one (see `scan`) |
+//! | `damaged.<epoch>` | a segment of the corrupt log, after it was replaced |
 //!
-//! Not here: what the records mean (see `segmented`).
+//! Invariant: a file has a segment's name only while its header is valid and durable. So a bad
+//! header in a segment is corruption, never the result of a crash. A bad header in a spare means
+//! nothing.
 
 use std::io;
 use std::path::PathBuf;
@@ -101,7 +105,7 @@ impl SegmentHeader {
         let intact = crc == crc::crc32c(&bytes[..HEADER_USED - 4]);
         let format = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
         if format != LOG_FORMAT {
-            // Flipped bits in a known version must not make the operator look for another program.
+            // Bit flips in a known format must not send the operator looking for another version.
             let mut known = bytes[..HEADER_USED - 4].to_vec();
             known[8..12].copy_from_slice(&LOG_FORMAT.to_le_bytes());
             let is_known = crc == crc::crc32c(&known);
@@ -153,9 +157,8 @@ pub(crate) struct LogFiles {
     pub(crate) spares: Vec<String>,
 }
 
-/// A file that waits to become a segment. It is kept open, so that a roll needs no free file
-/// descriptor. A process may have none for a while, and a log that cannot be written ends the
-/// process.
+/// A file that will become a segment. It is kept open, so that a roll needs no new file descriptor.
+/// The process may temporarily run out of them, and a failed log write is fatal.
 #[derive(Debug)]
 pub(crate) struct SpareSegment {
     pub(crate) name: String,
@@ -229,11 +232,11 @@ pub(crate) fn prepare_spare(
     })
 }
 
-/// Turns a segment into a spare. The new name is durable before this returns. Otherwise a power cut
-/// could bring the old name back after the file's header was overwritten.
+/// Turns a segment into a spare. The rename is durable before this returns. Otherwise a power
+/// failure could restore the old name after the file's header was overwritten.
 ///
-/// The spare is named by its epoch, which no other file has. A search for a free name would need a
-/// file descriptor.
+/// The spare is named after its epoch, which is unique. Searching for a free name would need a file
+/// descriptor.
 pub(crate) fn retire_segment(
     disk: &dyn DiskIo,
     name: &str,
@@ -264,8 +267,8 @@ pub(crate) fn promote_spare(
     Ok(name)
 }
 
-/// Makes the only segment of a new log, with at least `size` bytes. It is durable but not in its
-/// place yet. `fill` gets the size and returns the first bytes of the file.
+/// Writes the only segment of a rewritten log durably, under the name `anew`. It has at least
+/// `size` bytes. `fill` gets the actual size and returns the first bytes of the file.
 pub(crate) fn prepare_rebuilt(
     disk: &dyn DiskIo,
     size: u64,
@@ -337,9 +340,8 @@ pub(crate) fn io_error<'a>(
 /// Number of zero bytes per sync while a spare is made. A slow disk needs a quarter of a second.
 const ZERO_SYNC_BYTES: usize = 4 << 20;
 
-/// Writes real zeros instead of only allocating. Writes into allocated but unwritten blocks would
-/// change the file's extents, and every fdatasync of the log would then commit the file system's
-/// journal too.
+/// Writes real zeros instead of only allocating. A write to an allocated but unwritten block
+/// changes the file's extent map, so every fdatasync would also commit the file system's journal.
 fn fill_with_zeros(disk: &dyn DiskIo, size: u64) -> io::Result<Arc<dyn BlockFile>> {
     let file = disk.open(PREPARING, OpenMode::Fresh)?;
     file.allocate(0, size)?;

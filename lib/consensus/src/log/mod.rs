@@ -1,12 +1,13 @@
-//! The raft log: what it promises ([`Log`]) and the one implementation there is ([`SegmentedLog`]).
+//! The Raft log: its contract ([`Log`]) and its only implementation ([`SegmentedLog`]).
 //!
-//! Raft needs little from its log: append at the end, read back in order, forget the beginning, and
-//! know for certain what survives a power cut. So the log has its own files instead of rows in
-//! redb. A batch costs one `fdatasync`. The files were zero-filled beforehand, so it writes no file
-//! system metadata. The bytes are in `docs/formats/log.md`.
+//! Every write waits for the log, and Raft needs little from it: append at the end, read in order,
+//! discard a prefix, and know exactly what survives a power failure. So the log uses its own
+//! preallocated files instead of rows in redb, and a batch costs one `fdatasync` that writes no
+//! file system metadata.
 //!
-//! Not here: when something is appended (see `driver`), which entries are in memory (see
-//! `log::storage`).
+//! `segmented` explains the design and crash recovery. `record` and `files` define the format,
+//! which `docs/formats/log.md` specifies. `scan` salvages a corrupt log, and `storage` adapts the
+//! log to raft-rs.
 
 mod files;
 mod record;
@@ -23,16 +24,15 @@ pub(crate) use record::entry_record_size;
 pub(crate) use scan::{LogScan, identity_of_log};
 pub(crate) use segmented::{LogConfig, SegmentedLog};
 
-/// The maximum number of rows that are changed between two checkpoints: some two seconds of replay
-/// at a start, and as much as a cache holds dirty. So the log is at most this much ahead of the
-/// state file.
+/// The maximum number of rows that change between two checkpoints. That is about two seconds of
+/// replay at startup, and about as many dirty pages as the cache holds.
 pub(crate) const CHECKPOINT_ROWS_MAX: u64 = 1 << 17;
 
-/// Size in bytes of the smallest segment that takes the largest command.
+/// Size in bytes of the smallest segment that allows the largest command.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// Bytes of log that may be kept for peers, whatever the size of the state. A start reads no more
-/// than this of what the state already holds.
+/// Bytes of log that may be kept for peers, however small the state is. It also limits how much
+/// already checkpointed log is read at startup.
 pub(crate) const RETAINED_BYTES: u64 = 256 << 20;
 
 /// What raft's storage needs from a log.
@@ -40,8 +40,8 @@ pub(crate) const RETAINED_BYTES: u64 = 256 << 20;
 /// Invariants:
 /// * Indices are contiguous from `first_index` to `last_index`; `first_index - 1` keeps its term.
 /// * What was appended before a successful [`Log::sync`] survives a power cut.
-/// * A failed write or sync must end the process. Its pages may be lost even if a later sync
-///   succeeds.
+/// * A failed write or sync must stop the replica (see `store::fatal`). Its pages may be lost even
+///   if a later sync succeeds.
 pub(crate) trait Log: Send {
     /// Returns the first entry that can be read.
     fn first_index(&self) -> u64;
@@ -58,12 +58,12 @@ pub(crate) trait Log: Send {
     /// Returns entries from `[low, high)`: at least one, then as many as fit into `size_max` bytes.
     fn entries(&self, low: u64, high: u64, size_max: u64) -> Result<Vec<Entry>, LogError>;
 
-    /// Appends entries, after cutting those that they contradict, then the hard state if it
-    /// changed. Not durable yet.
+    /// Appends entries, after truncating any that they replace, and then the hard state if it
+    /// changed. Does not sync.
     fn append(&mut self, entries: &[Entry], hard_state: &HardState) -> Result<(), LogError>;
 
-    /// Writes the newest hard state and the end of the log, and makes them durable. Damage to the
-    /// last entries is then noticed, and known to be harmless if the state holds them.
+    /// Writes the newest hard state and an end marker, and syncs. Corruption of the last entries is
+    /// then detectable, and known to be harmless if the state holds them.
     fn close(&mut self, hard_state: &HardState) -> Result<(), LogError>;
 
     /// Makes everything appended durable.
@@ -90,16 +90,16 @@ pub(crate) trait Log: Send {
     /// the state.
     fn compact(&mut self, index: u64) -> Result<(), LogError>;
 
-    /// Reads some of the durable entries in `[low, high)` from the medium, bypassing the page cache.
-    /// Returns the index after the last one that was checked, which is above `low`. Fails if that
-    /// entry is corrupt or cannot be read.
+    /// Verifies some of the durable entries in `[low, high)`, bypassing the page cache. Returns the
+    /// index after the last one that was verified, which is above `low`. Fails if the entry `low`
+    /// is corrupt or unreadable.
     fn scrub(&self, low: u64, high: u64) -> Result<u64, LogError>;
 
     /// Begins a new segment, so that all present entries can be recycled. If no spare is ready,
     /// starts to prepare one and returns false.
     fn roll_early(&mut self) -> Result<bool, LogError>;
 
-    /// Returns the entries with a leader's id, the oldest first: index and term, and the id.
+    /// Returns `((index, term), leader ID)` for each entry with a leader ID, oldest first.
     fn leaders(&self) -> Vec<((u64, u64), u64)>;
 
     /// Returns about how many bytes the entries after `index` take.

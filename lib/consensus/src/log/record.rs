@@ -1,4 +1,4 @@
-//! Records: the format of everything in a segment behind its header.
+//! The format of the records that follow a segment's header.
 //!
 //! ```text
 //!  0     4        8               16              24              32
@@ -8,14 +8,18 @@
 //!  +-----+--------+---------------+---------------+---------------+--------------+----------+
 //! ```
 //!
-//! All integers are little-endian; records start at multiples of 8. The CRC32C covers everything
-//! from `length` to the end of the payload. It is XORed with the segment's salt, which never leaves
-//! the node, so that a command's bytes cannot pass for a record. A record of another epoch is what
-//! a recycled file held before. Record numbers ascend by one and are never used twice.
-//! `synced number` is the last record that was durable when this one was written. So a later record
-//! tells whether an unreadable one is damage.
+//! All integers are little-endian, and records start at multiples of 8. Recovery searches arbitrary
+//! bytes for records, so each field rules out one kind of mistake:
 //!
-//! Not here: files and the order of records (see `segmented`).
+//! * `crc` is the CRC32C of everything from `length` to the end of the payload, XORed with the
+//!   segment's random *salt*. The salt never leaves the node, so a user cannot craft a command that
+//!   contains a valid record.
+//! * `segment epoch` is the segment's sequence number. A record with another epoch is left over
+//!   from before the file was recycled.
+//! * `record number` increases by one, except for a jump each time the log is opened. It reveals
+//!   missing records, and leftovers of an interrupted write.
+//! * `synced number` is the last record that was durable when this one was written. It
+//!   distinguishes corruption from a torn write (see `segmented`).
 
 use raft::eraftpb::{Entry, EntryType};
 
@@ -32,27 +36,26 @@ const KIND_SEAL: u8 = 4;
 const KIND_OPENED: u8 = 5;
 const KIND_RESET: u8 = 6;
 
-/// The maximum bytes of a record that is not an entry. Space for seals and the like is kept in
-/// multiples of this.
+/// The maximum size in bytes of a record that is not an entry. Space for such records is reserved
+/// in multiples of this.
 pub(crate) const CONTROL_RECORD_SIZE: u64 = 64;
 
-/// The content of a record.
 #[derive(Debug, PartialEq)]
 pub(crate) enum LogRecord<'a> {
     /// An entry of the log.
     Entry { kind: u8, index: u64, term: u64, context: &'a [u8], data: &'a [u8] },
     /// Term, vote and commit index.
     HardState { term: u64, vote: u64, commit: u64 },
-    /// Entries at and above `from` are void. The one before them has `previous_term`.
+    /// Entries at and above `from` are discarded. The one before them has `previous_term`.
     Truncate { from: u64, previous_term: u64 },
     /// The segment ends. The log continues in the segment with this epoch and salt.
     Seal { next_epoch: u64, next_salt: u32 },
     /// The log was opened. Record numbers jump from `previous` to this record's.
     Opened { previous: u64 },
-    /// All entries are void, because the state came from a snapshot at this index and term. Term
-    /// and vote stay.
+    /// All entries are discarded, because a snapshot at this index and term was installed. The term
+    /// and vote are kept.
     Reset { index: u64, term: u64 },
-    /// A kind this program does not know.
+    /// A kind that this version does not know.
     Unknown { kind: u8 },
 }
 
@@ -66,7 +69,7 @@ pub(crate) struct DecodedRecord<'a> {
     pub(crate) size: usize,
 }
 
-/// What every record of a segment carries.
+/// Identifies one use of a segment file. Every record depends on both fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentId {
     pub(crate) epoch: u64,
@@ -155,7 +158,7 @@ impl<'a> LogRecord<'a> {
 
 /// Decodes the record at the start of `bytes`. Returns `None` if there is none with this segment ID.
 pub(crate) fn decode(bytes: &[u8], segment_id: SegmentId) -> Option<DecodedRecord<'_>> {
-    // The epoch comes first, so that a scan over a recycled or zero-filled tail computes no CRCs.
+    // Check the epoch first, so that scanning a recycled or zero-filled tail computes no CRCs.
     if !has_epoch(bytes, segment_id.epoch) {
         return None;
     }

@@ -1,27 +1,32 @@
-//! Reads what is left of a damaged log, and makes a new log of it.
+//! Salvages a corrupt log, and determines whether anything was lost.
 //!
-//! The log is needed only for what the state does not hold durably: the entries after the
-//! *checkpoint*, which is the last entry that the state holds. So most damage costs nothing. To
-//! find out, the scan reads on behind the damage.
+//! Truncating a log at the first bad record would silently drop acknowledged entries. Rejecting
+//! every corrupt log would take a replica down needlessly, because only the entries after the
+//! *checkpoint*, the last entry that is durable in the state file, are still needed. So the scan
+//! continues past the corruption:
 //!
 //! ```text
 //!  entries  1 ....... 500 XXXX 503 ......... 900 | 901 .......... 1000
-//!                      damage, but the state     ^ checkpoint     all of these are readable,
+//!                      corrupt, but the state    ^ checkpoint     all of these are readable,
 //!                      holds these entries                        so nothing is lost
 //! ```
 //!
-//! Record numbers ascend by one. So the numbers on both sides of the damage say how many entries it
-//! can have held.
+//! It finds the next valid record by trying every aligned offset. Record numbers are consecutive,
+//! so the numbers on both sides of the corruption bound how many entries it held. If nothing is
+//! lost, `LogScan::rebuild` writes a new log with the readable entries.
 //!
 //! Invariants:
-//! * Among several voters, a log is mended only if the damage can have held neither an entry after
-//!   the checkpoint nor the newest vote. One case is not noticed: after a kill nothing follows the
-//!   last batch, so damage to it looks like a write that the kill cut off. A replica without peers
-//!   writes another record after each batch.
-//! * The damaged segments keep their names until the new log is durable. A crash at any step does
-//!   no harm.
+//! * On a replica with peers, the log is rewritten only if the corruption can have held neither an
+//!   entry after the checkpoint nor the latest vote. A replica that forgot its vote could vote
+//!   twice in one term.
+//! * The corrupt segments keep their names until the new log is durable, so a crash at any step is
+//!   harmless.
 //!
-//! Not here: what happens if entries are lost (see `recovery`).
+//! One case is undetectable. After a crash, no record follows the last batch, so corruption of that
+//! batch looks like a torn write. A sole voter has no other copy, and narrows this window by
+//! writing one more record after each batch (`LogStore::confirm_durable`).
+//!
+//! If entries are lost, the replica must be replaced or the group recovered (see `recovery`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -47,7 +52,8 @@ const UNKNOWN: u64 = u64::MAX;
 /// damaged. The first one is enough, unless it is damaged as well.
 const SALT_TRIES_MAX: usize = 64;
 
-/// The maximum bytes of applied entries that a new log takes over. A backup lags by about a second.
+/// The maximum bytes of applied entries that are copied to a rewritten log. They are kept for the
+/// automatic backup, which lags by about a second.
 const APPLIED_BYTES_MAX: u64 = 32 << 20;
 
 /// The newest entries up to the checkpoint, with neither a gap nor damage between them. The backup
@@ -84,7 +90,7 @@ pub(crate) struct LogScan {
     entries: BTreeMap<u64, Entry>,
     /// The terms of the entries after which a segment or the log began, by their index.
     pub(crate) base_terms: BTreeMap<u64, u64>,
-    /// The last entry before the place that was read last.
+    /// The index of the last entry before the current scan position.
     last: u64,
     /// How many unreadable entries can have followed `last`.
     missing: u64,
@@ -195,8 +201,8 @@ impl LogScan {
         Some(self.last.saturating_add(self.missing).saturating_sub(kept_to))
     }
 
-    /// Returns whether state and log hold everything that was ever acknowledged, or promised to a
-    /// peer.
+    /// Returns whether the state and the log still hold every acknowledged entry and, with peers,
+    /// the latest vote.
     pub(crate) fn is_lossless(&self, is_alone: bool) -> bool {
         let is_certain = self.damaged_to <= self.checkpoint.0 && self.is_vote_known;
         self.lost() == Some(0) && (is_alone || is_certain)
@@ -287,8 +293,8 @@ impl LogScan {
                 }
                 None => match self.next_after_damage(bytes, at, segment_id, is_newest) {
                     Some((next, number)) => {
-                        // Numbers jump when the log is opened. Then they do not tell how many
-                        // records are missing.
+                        // Numbers jump when the log is opened. Across a jump, the number of missing
+                        // records is unknown.
                         let is_same_run = number >> 32 == self.next_number >> 32;
                         self.note_unreadable(if is_same_run {
                             number - self.next_number
@@ -309,9 +315,9 @@ impl LogScan {
         found.number == self.next_number || (is_opening && found.number > self.next_number)
     }
 
-    /// Returns the offset and number of the first record behind the missing one at `at`. Returns
-    /// `None` if the missing one was never promised durable, because a crash may leave the last
-    /// batch unfinished.
+    /// Returns the offset and number of the first valid record after the unreadable one at `at`.
+    /// Returns `None` if nothing proves that the unreadable one was durable, because it may be a
+    /// torn write.
     fn next_after_damage(
         &self,
         bytes: &[u8],
@@ -381,7 +387,8 @@ impl LogScan {
         self.is_vote_known = false;
     }
 
-    /// Notes that the next record follows entry `last`. Later entries were void by then.
+    /// Notes that the next record follows entry `last`. Any later entries had been truncated by
+    /// then.
     fn resume_after(&mut self, last: u64) {
         self.entries.split_off(&last.saturating_add(1));
         if self.missing > 0 {

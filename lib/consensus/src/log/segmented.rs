@@ -1,37 +1,67 @@
-//! The log in zero-filled, recycled segments.
+//! The Raft log, stored in preallocated and recycled segment files.
+//!
+//! Appending to a growing file makes every fdatasync commit file system metadata too, and can fail
+//! halfway on a full disk. So the log overwrites fixed-size *segments*. Each is zero-filled in
+//! advance or recycled, and waits as a *spare* until it is needed. [`Log::admit`] can therefore
+//! tell before a proposal whether its record will fit.
 //!
 //! ```text
-//!  recycled when at or           the segment being written            the reserve
-//!  below a checkpoint
+//!  recycled once a               the segment being written            the next segment
+//!  checkpoint covers it
 //!  +------------------+ seal     +----------+-------------------+     +----------------+
 //!  | log.0001         |--------->| log.0002 | zeros or garbage  |     | spare.0000     |
 //!  +------------------+          +----------+-------------------+     +----------------+
 //! ```
 //!
-//! **A roll** happens between two batches. First the header of the next segment is made durable in
-//! a spare, then a seal that names it is made durable in the old segment, then the spare is
-//! renamed. If a crash interrupts these steps, opening the log finishes the roll or starts it
-//! again.
+//! # Rolling to the next segment
 //!
-//! **Opening** reads every segment in order. A segment ends at its seal. The last one ends at the
-//! first bytes that are not the expected record. If a later record says that they were durable,
-//! they are damaged, and the log is refused. Otherwise they belong to a batch that a crash
-//! interrupted, and they are cut. After a cut the record numbers jump, so that garbage behind the
-//! cut never continues the log.
+//! When the next record does not fit, the log *rolls*. Each step is durable before the next one:
 //!
-//! **A full disk** must not stop an append halfway. So a spare is always made in advance, and
-//! [`Log::admit`] says before anything is proposed whether the records will fit.
+//! 1. Write the new segment's header into a spare.
+//! 2. End the old segment with a *seal*, a record that identifies the new segment.
+//! 3. Rename the spare.
 //!
-//! **Segments grow with use**, so that an empty store is small and starts soon. After each roll the
-//! next spare is twice as large, up to the configured size, if the disk has plenty of space. A
-//! smaller spare is kept until a larger one exists, so a full disk only stops the growth.
+//! After a crash before step 2, the spare is still just a spare. After a crash before step 3,
+//! opening finds the spare that the seal identifies, and renames it. A seal without a successor
+//! proves that a segment was lost.
 //!
-//! Invariants:
+//! # Crash recovery
+//!
+//! Opening replays the segments in order. The file size does not show where the last one ends, so
+//! it ends at the first bytes that are not the expected record. That has two possible causes. A
+//! *torn write* was never acknowledged, and must be discarded. *Corruption* of a synced record must
+//! be reported, because discarding it would lose acknowledged entries.
+//!
+//! Valid records after the bad one do not decide this, because the pages of an unsynced batch reach
+//! the disk in any order. So each record stores the number of the last record that was synced when
+//! it was written:
+//!
+//! ```text
+//!  record number   11 | 12    13    14 | 15        ( | is an fdatasync )
+//!  synced number   10 | ??    11    11 | 14
+//! ```
+//!
+//! Record 12 is unreadable. If only 13 and 14 follow, nothing shows that their batch was ever
+//! synced, so the log ends at 11. If 15 exists, it proves that 12 was durable. Opening then fails
+//! with `LogError::Damaged`, and `scan` determines whether anything was lost.
+//!
+//! Discarded records are not erased. If the log now wrote a new record 12 of the same size, the
+//! stale 13 and 14 would look like its successors. So each time the log is opened, record numbers
+//! jump to the next multiple of 2^32.
+//!
+//! # Growth
+//!
+//! Segments start small, so that an empty store needs little space and starts quickly. After each
+//! roll the next spare is twice as large, up to the configured size, if the disk has plenty of
+//! space. A smaller spare is kept until a larger one exists, so a full disk only stops the growth.
+//!
+//! # Invariants
+//!
 //! * All spares have the same size, and are only ever replaced by a larger one.
-//! * Only the last segment is written; the others are durable.
-//! * Entries at or below the commit index are never cut.
+//! * Only the last segment is written. The others are durable.
+//! * Entries at or below the commit index are never truncated.
 //!
-//! Not here: bytes of records and headers (see `record`, `files`).
+//! The formats of records and headers are in `record` and `files`.
 
 mod reader;
 mod spares;
@@ -70,13 +100,12 @@ pub(super) const CONTROL_RESERVE_BYTES: u64 = 4 * CONTROL_RECORD_SIZE;
 /// the space that a nearly full disk needs for deleting.
 const GROWTH_FREE_FACTOR: u64 = 16;
 
-/// Bytes that are read at once when entries are read back.
+/// Bytes per read when entries are read back.
 const READ_WINDOW: usize = 256 << 10;
 
 /// A segment is replayed in this many reads.
 const READS_PER_SEGMENT: usize = 32;
 
-/// How the log is opened.
 #[derive(Debug, Clone)]
 pub(crate) struct LogConfig {
     pub(crate) disk: Arc<dyn DiskIo>,
@@ -97,7 +126,7 @@ pub(crate) struct SegmentedLog {
     /// Oldest first. The last one is being written. Never empty.
     segments: VecDeque<LogSegment>,
     spares: SparePool,
-    /// The term and the id of each entry with a leader's id, by its index.
+    /// The term and the leader ID of each entry with a leader ID, by index.
     leaders: BTreeMap<u64, (u64, u64)>,
     /// Where the next record goes in the last segment.
     write_offset: u64,
@@ -119,7 +148,8 @@ struct LogSegment {
     capacity: u64,
     name: String,
     file: Arc<dyn BlockFile>,
-    /// The last entry before it, as its header says. Entries may have been cut since.
+    /// The last entry before this segment, according to its header. The log may have been truncated
+    /// below it since.
     base_index: u64,
     /// The index of the entry at `offsets[0]`; meaningless while there is none.
     first_index: u64,
@@ -139,7 +169,8 @@ impl SegmentedLog {
         Ok(log)
     }
 
-    /// Opens the log, finishes what a crash interrupted and cuts what was never durable.
+    /// Opens the log, completes an interrupted roll and discards a torn write. Fails with
+    /// `LogError::Damaged` if a durable record is missing or corrupt.
     pub(crate) fn open(config: LogConfig) -> Result<SegmentedLog, LogError> {
         remove_if_present(&*config.disk, PREPARING).map_err(io_error(
             "remove",
@@ -170,7 +201,7 @@ impl SegmentedLog {
             )));
         }
         if log.last_index < log.config.checkpoint {
-            // This comes before anything is written, because `scan` may still read what is left.
+            // Fail before anything is written, so that `scan` can still read what is left.
             return Err(log.damaged(format!(
                 "it ends at entry {}, and the state holds entry {}",
                 log.last_index, log.config.checkpoint
@@ -221,15 +252,16 @@ impl SegmentedLog {
 
     // Opening.
 
-    /// Removes the oldest segments until those that were only kept for peers have at most
-    /// `bytes_max`, so that an absent peer does not lengthen a start. Returns the others.
+    /// Deletes the oldest segments until those that are kept only for peers total at most
+    /// `bytes_max`, so that an absent peer does not slow down startup. Returns the remaining
+    /// segments.
     fn drop_retained(
         &self,
         mut segments: Vec<(u64, String)>,
         bytes_max: u64,
     ) -> Result<Vec<(u64, String)>, LogError> {
-        // The state holds a segment if it holds the entry before the next one. Damage is reported
-        // when the segments are read.
+        // A segment is covered by the checkpoint if the next segment's base index is. Corruption is
+        // reported later, when the segments are read.
         let disk = &*self.config.disk;
         let header = |name: &str| self.read_header(&*open_file(disk, name).ok()?, name).ok();
         let headers = segments.iter().map_while(|(_, name)| header(name));
@@ -451,7 +483,7 @@ impl SegmentedLog {
         Err(self.damaged(format!("segment {} is missing", next.epoch)))
     }
 
-    /// Takes over existing spares. Removes those that are not needed.
+    /// Adds the existing spares to the pool, and deletes those that are not needed.
     fn take_spares(&mut self, names: Vec<String>) -> Result<(), LogError> {
         for name in names {
             let disk = &*self.config.disk;
@@ -720,7 +752,7 @@ impl Log for SegmentedLog {
 
     fn close(&mut self, hard_state: &HardState) -> Result<(), LogError> {
         self.append(&[], hard_state)?;
-        // This cuts nothing. It says which entry is the last one.
+        // This truncates nothing. It marks which entry is the last one.
         self.put(&LogRecord::Truncate {
             from: self.last_index + 1,
             previous_term: self.terms.last(),
@@ -782,8 +814,9 @@ impl Log for SegmentedLog {
                 0 => self.terms.base_index,
                 count => oldest.first_index + count as u64 - 1,
             };
-            // The log will begin with the header of the next segment. If entries were cut since it
-            // was written, it counts some that were never committed.
+            // The next segment's header will become the start of the log. If the log was truncated
+            // after that header was written, its base index includes entries that were never
+            // committed.
             if base.max(next.base_index) > index {
                 break;
             }
@@ -865,8 +898,8 @@ impl Log for SegmentedLog {
 
     fn maintain(&mut self) {
         self.spares.poll_preparing(&self.config, &self.segments, false);
-        // After a roll the old segment is soon recycled. Make a new one only if that takes longer
-        // than half a segment, or if the log is growing.
+        // After a roll, the old segment is usually recycled soon. Allocate a new spare only if the
+        // current segment is half full by then, or if segments are growing.
         let capacity = self.last_segment().capacity;
         let is_growing = self.spares.next_bytes > capacity;
         let waiting = self.rolls > 0 && self.write_offset < capacity / 2 && !is_growing;

@@ -1,13 +1,12 @@
-//! Raft's view of the log: a [`raft::Storage`] over a [`Log`] with the newest entries in memory.
+//! Adapts a [`Log`] to [`raft::Storage`], and caches the newest entries in memory.
 //!
-//! Raft reads an entry three times within a millisecond: when it is appended, when it is committed,
-//! and (later, with peers) when it is sent. So entries stay in memory until they are handed to
-//! apply. Older ones come from the log.
+//! Raft reads an entry again shortly after appending it, to send it to peers and to deliver it as
+//! committed. So entries stay in memory until they are passed to the apply thread. Older ones are
+//! read from disk.
 //!
-//! Invariants:
-//! * Raft gets only the errors that it can handle. A log that cannot be read ends the process.
+//! Invariant: raft gets only the errors that it can handle. An I/O error of the log is fatal.
 //!
-//! Not here: the order of persist, send and apply (see `driver`).
+//! `driver` decides the order of persisting, sending and applying.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,7 +38,7 @@ pub(crate) struct LogStore {
 pub(crate) struct SnapshotRequests {
     /// Peers that raft wants to send a snapshot to.
     pub(crate) requested: BTreeSet<u64>,
-    /// Snapshots that can be sent at once, by peer.
+    /// Snapshots that are ready to be sent, by peer.
     pub(crate) prepared: BTreeMap<u64, SnapshotMetadata>,
 }
 
@@ -67,7 +66,6 @@ impl LogStore {
         self.log.first_index().max(self.hidden_through + 1)
     }
 
-    /// Returns the snapshots for peers.
     pub(crate) fn snapshot_requests(&mut self) -> &mut SnapshotRequests {
         self.snapshot_requests.get_mut()
     }
@@ -122,15 +120,15 @@ impl LogStore {
         }
     }
 
-    /// Notes a commit index for the next batch to write. No sync is needed: a start raises it to
-    /// what was applied.
+    /// Records a commit index, which is written with the next batch. It needs no sync, because
+    /// startup raises it to the applied index.
     pub(crate) fn set_commit(&mut self, commit: u64) {
         self.hard_state.commit = commit;
     }
 
-    /// Writes a record behind the last entries, which says that they were durable. After a kill,
-    /// damage to them is then noticed. It is not synced, so after a power cut the damage may pass
-    /// for an unfinished batch.
+    /// Appends a record that proves that the last entries were durable, so that their corruption is
+    /// detected after a process crash. The record is not synced, so after a power failure the
+    /// corruption may still look like a torn write.
     pub(crate) fn confirm_durable(&mut self) {
         if let Err(error) = self.log.append(&[], &self.hard_state) {
             fatal(&self.group, "cannot append to the log", &error);

@@ -1,32 +1,33 @@
 //! Fencing: if two processes run under one raft id, only one of them is accepted.
 //!
-//! A data directory that was copied and started on another host has the raft id and the incarnation
-//! of the first one. If both were accepted, they could vote for two candidates in one term, and
-//! entries that one of them holds would be counted for the other. So acknowledged entries could be
-//! lost. Each process therefore draws a number, its *run id*, and sends it in every packet. A peer
-//! with a new run id may have restarted, or it may be a copy. Its packets do not count yet, and a
-//! *probe* goes to the address where the peer is known:
+//! Suppose that a replica's directory is copied, for example by cloning a VM, and both copies run.
+//! They have the same raft id and directory ID (incarnation). Each could vote for a different
+//! candidate in the same term, which elects two leaders. An entry that one has acknowledged would
+//! also be counted for the other. Either can lose acknowledged writes.
+//!
+//! Each process therefore generates a random *run ID* and sends it in every packet. A peer with a
+//! new run ID has restarted, has moved, or is a copy. To find out, its packets are dropped, and a
+//! *probe* is sent to the peer's known address:
 //!
 //! ```text
-//!  the new process answers --> it has restarted: accepted
-//!  the former one answers ---> a duplicate: refused, and an operator has to stop one of the two
-//!  no answer for a second ---> it has moved: accepted, unless it was refused before
+//!  the new process responds ---> it has restarted: accepted
+//!  the old process responds ---> the new one is a duplicate: rejected until an operator acts
+//!  no response for a second ---> it has moved: accepted, unless it is a known duplicate
 //! ```
 //!
-//! The probe carries a random number that the response repeats, so only a process at that address
-//! can answer.
+//! The response must repeat the probe's random number, so only a process at that address can send
+//! it.
 //!
 //! Invariants:
-//! * Messages of two processes of a raft id never count together, unless the former one's address
-//!   is silent.
-//! * A process that was seen beside another one is never accepted, even if the other one becomes
-//!   silent, because the network may be cut only between that one and this replica.
+//! * A new process replaces the accepted one only if it responds at the known address, or if that
+//!   address is silent.
+//! * A known duplicate is never accepted because of silence. The original may still be running, and
+//!   be partitioned only from this replica.
 //!
-//! One case remains: a replica that is cut off from the first process, and never saw both together,
-//! accepts the copy.
+//! One case remains: a replica that is partitioned from the original, and has never seen both
+//! processes running, accepts the copy.
 //!
-//! Not here: who is a member (see `members`); the questions a node asks before it starts (its
-//! configuration's part).
+//! `driver::probes` sends the packets.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -36,15 +37,15 @@ use wire::host::HostPort;
 /// Ticks without an answer after which an address counts as silent: a second.
 const PROBE_TIMEOUT_TICKS: u64 = 10;
 
-/// How often a peer must answer, while another process speaks in its name, to count as two
-/// processes. A single answer may be a packet that was long on its way.
+/// How many probes the accepted process must answer before a duplicate is reported to the operator.
+/// A single response may be a delayed packet.
 const CONFIRMATIONS_MIN: u32 = 3;
 
-/// The maximum number of copies that are remembered for a peer, the latest ones.
+/// The number of most recent duplicates that are remembered for each peer.
 const DUPLICATES_MAX: usize = 8;
 
-/// The maximum number of peers that are remembered. Groups have five members. Beyond it all are
-/// forgotten.
+/// The maximum number of peers that are tracked. Beyond it, the table is cleared. Groups normally
+/// have at most five voters.
 const PEERS_MAX: usize = 64;
 
 /// Whether the sender of a packet is the peer that it claims to be.
@@ -52,9 +53,10 @@ const PEERS_MAX: usize = 64;
 pub(crate) enum SenderStatus {
     /// It comes from the peer.
     Current,
-    /// It is not known yet whether it comes from the peer. A probe must be sent at once.
+    /// The sender is being verified. If there is a probe, it must be sent immediately.
     Unverified(Option<Probe>),
-    /// Another process answers at the peer's known address, which is reported once.
+    /// Another process responds at the peer's known address. That address is returned once, for the
+    /// error message.
     Duplicate(Option<HostPort>),
 }
 
@@ -67,7 +69,7 @@ pub(crate) struct Probe {
     pub(crate) number: u64,
 }
 
-/// The processes that speak for peers.
+/// Tracks which process is accepted for each peer.
 #[derive(Debug, Default)]
 pub(crate) struct PeerFencing {
     peers: BTreeMap<u64, PeerProcesses>,
@@ -93,14 +95,14 @@ struct PeerClaim {
     number: u64,
     /// The probe waits for a response.
     is_open: bool,
-    /// The tick since which there is no answer.
+    /// The tick since which the known address has been silent.
     since: u64,
     /// How often the accepted process has answered during this claim.
     confirmations: u32,
     is_reported: bool,
 }
 
-/// Draws a run id or the number of a probe. It is never 0, which stands for none.
+/// Generates a random ID. It is never 0, which stands for none.
 pub(crate) fn random_id() -> u64 {
     wire::random::u64().max(1)
 }
@@ -123,7 +125,8 @@ impl PeerFencing {
         let peer = self.peers.entry(from.raft_id).or_default();
         let is_response = |claim: &PeerClaim| claim.is_open && response == claim.number;
 
-        // The accepted process sends. If it answers a probe, the claimant is a duplicate.
+        // The packet is from the accepted process. If it answers a probe, the claimant is a
+        // duplicate.
         if peer.current.as_ref().is_some_and(|(current, _)| *current == run_id) {
             if let Some(claim) = &mut peer.claim {
                 claim.since = now;

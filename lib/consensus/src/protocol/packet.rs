@@ -1,15 +1,16 @@
-//! Batches of raft messages between replicas. `docs/formats/peers.md` has the bytes.
+//! Packets: batches of Raft messages with a header. `docs/formats/peers.md` specifies the format.
 //!
-//! The head says who sends to whom. It precedes the messages and is checked before any of them is
-//! parsed, because the protobuf parser is the only part here that was not written for hostile
-//! bytes.
+//! The header (`PacketHead`) identifies the sender and the receiver. It also carries status that
+//! Raft's messages have no fields for, such as free space, the clock and state hashes. It is
+//! validated before any message is parsed, because the protobuf parser is the only part here that
+//! was not written for untrusted input.
 //!
 //! Invariants:
-//! * A packet whose checksum, group, cluster, receiver or sender does not fit is refused before
-//!   protobuf sees a byte.
+//! * A packet with a wrong checksum, group, cluster, receiver or sender is rejected before the
+//!   protobuf parser sees it.
 //! * Every message has the sender and the receiver of its packet.
 //!
-//! Not here: who is a member (see `members`), the network (see `peer`).
+//! Packets are sent through `wire::cluster::peer::PeerTransport`, which `rpc::peers` implements.
 
 use bytes::{Bytes, BytesMut};
 use protobuf::Message as _;
@@ -31,14 +32,14 @@ const PREFIX_SIZE: usize = 12;
 /// The maximum size of the head in bytes: names, two incarnations, a few state hashes.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// The maximum size of a packet in bytes, unless a single message is longer. A peer uses nothing of
-/// a packet before its end, which takes two seconds at 5 Mbit/s.
+/// The maximum size of a packet in bytes, unless a single message is larger. A peer processes a
+/// packet only when it is complete, which takes about two seconds at 5 Mbit/s.
 pub(crate) const PACKET_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of messages in one packet.
 const MESSAGES_MAX: usize = 4096;
 
-/// The state hash of a replica at an index where all replicas note theirs.
+/// The state hash of a replica at a sampled index (see `driver::state_hashes`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StateHashSample {
     pub(crate) raft_id: u64,
@@ -47,7 +48,7 @@ pub(crate) struct StateHashSample {
     pub(crate) hash: (u64, u64),
 }
 
-/// What precedes the messages. Append fields with `#[serde(default)]`.
+/// The header of a packet. Append fields with `#[serde(default)]`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PacketHead {
     pub(crate) group: String,
@@ -87,12 +88,12 @@ pub(crate) struct PacketHead {
     /// About the longest recent sync of the sender's log in microseconds, 0 if it is not known.
     #[serde(default)]
     pub(crate) sync_us: u64,
-    /// If set, the packet says nothing else, and the raft thread does not get it.
+    /// If set, the rest of the packet is ignored, and it bypasses the raft thread.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) term_check: Option<TermCheck>,
 }
 
-/// See `term_check`.
+/// See `leadership::term_check`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TermCheck {
     /// Asks whether the receiver follows the sender in this term.
@@ -144,8 +145,8 @@ fn seal(mut out: BytesMut) -> Bytes {
     out.freeze()
 }
 
-/// Reads a packet. `admit` checks the head before any message is parsed, and returns why the packet
-/// is refused.
+/// Decodes a packet. `admit` validates the header before any message is parsed, and returns the
+/// reason for a rejection.
 pub(crate) fn decode(
     packet: &[u8],
     admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,

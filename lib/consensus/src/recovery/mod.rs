@@ -1,17 +1,42 @@
-//! Recovers a group that has lost its majority or has gone back in time.
+//! Disaster recovery: restarts a group that has lost its quorum or was rolled back.
+//!
+//! Raft cannot make progress once a majority of the voters is lost. The metadata usually still
+//! exists, but in pieces: the state file and log of a surviving voter, automatic backups, and
+//! backup files. Each may end at a different entry or be partly corrupt. `ferrozone recover` uses
+//! this module to assemble the newest possible state from them.
+//!
+//! # Planning
+//!
+//! A *base* is a state file or a snapshot, which has all rows at some entry. A *range* is a
+//! sequence of consecutive entries from a log or a backup (see `sources`). A *plan* is one base
+//! plus the ranges that continue it. For example, two of three voters are lost:
 //!
 //! ```text
-//!  planner: states, snapshots, logs --> plan: one base, and the logs that continue it
-//!                                   --> build: the directory of one voter in a new era
+//!  voter's state file   rows at 900
+//!  voter's log          801 ..................... 990 committed ........ 1000
+//!  automatic backup     rows at 500, then 501 ......... 995 committed
 //! ```
 //!
-//! A plan takes the committed entries first. Then it keeps the uncommitted tail that Raft would
-//! elect, because that may have been acknowledged.
+//! The plan starts with the state file. It takes committed entries first, from the range that
+//! reaches furthest: 901 to 995 from the backup. It then takes the uncommitted tail that would win
+//! a Raft election: 996 to 1000 from the log. The lost voters may have committed and acknowledged
+//! those entries. Terms and leader IDs (see `history`) keep a plan from joining ranges of different
+//! histories.
 //!
-//! Invariant: planning changes no file.
+//! There is one plan per base. The best one ends at the latest era, term and index. Ties go to an
+//! intact base, and then to a state file.
 //!
-//! Not here: reading the sources (see `sources`), applying entries (see `replay`), asking the
-//! operator and fencing (the node).
+//! # Building
+//!
+//! `replay` applies the plan and creates the directory of a sole voter in a new *era*, a history
+//! that supersedes the old one. Entries after the end of the plan may have existed, and clients may
+//! still hold IDs that were derived from their indices. So the log index jumps above any that the
+//! old era can have reached (see `ENTRIES_PER_MS`). The old voters become former members, whose
+//! packets are rejected.
+//!
+//! Invariant: planning modifies no file.
+//!
+//! The `node` crate asks the operator for confirmation, and fences the old era.
 
 pub(crate) mod replay;
 pub(crate) mod sources;
@@ -34,26 +59,26 @@ use crate::history::{self, Judgement};
 use crate::machine::{PreservedRow, Restoration, StateMachine};
 use crate::members::VoterSets;
 
-/// Maximum number of entries that a group logs per millisecond, on average. Services name things by
-/// the index of an entry, such as sessions. So a new era continues above all indexes that the last
-/// one may have reached.
+/// An upper bound on the average number of entries that a group logs per millisecond. Services
+/// derive IDs, such as those of sessions, from log indices. A new era therefore starts at the index
+/// `era.floor * ENTRIES_PER_MS`, above any that the previous era can have reached.
 pub const ENTRIES_PER_MS: u64 = 32;
 
 /// Makes the directory of a voter. It is generic in the state machine.
 type Builder =
     fn(&RecoveryPlan, &GroupConfig, Era, &[Position], Restoration) -> Result<bool, RestoreError>;
 
-/// All that was found of one group.
+/// Collects the surviving states, logs and backups of one group, and plans its recovery.
 pub struct RecoveryPlanner {
     facts: MachineFacts,
     build: Builder,
     bases: Vec<Arc<Base>>,
     ranges: Vec<Arc<LogRange>>,
-    /// What was found and cannot be used, each in a sentence.
+    /// One sentence for each source that was found but cannot be used.
     pub problems: Vec<String>,
 }
 
-/// A base, and the entries that continue it.
+/// A state file or snapshot (the *base*), and the log entries that continue it.
 #[derive(Clone)]
 pub struct RecoveryPlan {
     pub(crate) base: Arc<Base>,
@@ -79,10 +104,10 @@ impl RecoveryPlanner {
         Self { facts, build, bases: Vec::new(), ranges: Vec::new(), problems: Vec::new() }
     }
 
-    /// Reads all of a replica's directory, or of an automatic backup. Blocking.
+    /// Adds a replica's directory or an automatic backup, and reads it completely. Blocking.
     ///
     /// # Errors
-    /// If it belongs to another store, or needs another program.
+    /// If it belongs to another cluster, or needs another version.
     pub fn add_dir(&mut self, disk: &Arc<dyn DiskIo>) -> Result<(), OpenError> {
         let (bases, ranges) = sources::read_dir(&self.facts, disk, &mut self.problems)?;
         self.bases.extend(bases.into_iter().map(Arc::new));
@@ -90,10 +115,10 @@ impl RecoveryPlanner {
         Ok(())
     }
 
-    /// Reads all of the backup that lies in a range of a file. Blocking.
+    /// Adds the backup in a byte range of a file, and reads it completely. Blocking.
     ///
     /// # Errors
-    /// Says what is wrong with the backup.
+    /// If the backup is unreadable, corrupt, or of another group or cluster.
     pub fn add_file(
         &mut self,
         name: &str,
@@ -153,7 +178,8 @@ impl RecoveryPlanner {
         of_bases.chain(self.ranges.iter().flat_map(|range| &range.preserved)).cloned().collect()
     }
 
-    /// Returns the replicas that can start as they are, each with its raft id and what its own log gives.
+    /// Returns the replicas that can start without a recovery, each with its raft id and the plan
+    /// that uses only its own log.
     pub fn sound_replicas(&self) -> Vec<(u64, RecoveryPlan)> {
         let own = |base: &Arc<Base>| self.plan_from(base, |range| range.name == base.name);
         self.bases.iter().filter_map(|base| Some((base.voter?, own(base)))).collect()
@@ -210,7 +236,7 @@ impl RecoveryPlan {
         history::judge(self.end.position, shown, row).unwrap_or(Judgement::Foreign)
     }
 
-    /// Returns the directory or the file with which it begins.
+    /// Returns the directory or file of the plan's base.
     pub fn source(&self) -> &str {
         &self.base.name
     }
@@ -220,7 +246,8 @@ impl RecoveryPlan {
         self.steps.iter().map(|(range, _)| range.name.as_str()).collect()
     }
 
-    /// Returns its last entry. It has no leader and era until a leader has logged its id.
+    /// Returns the position of the plan's last entry. Its leader and era are unset if no leader has
+    /// logged an ID yet.
     pub fn end(&self) -> Position {
         Position { index: self.end.index, term: self.end.term, ..self.end.position }
     }
@@ -240,7 +267,8 @@ impl RecoveryPlan {
         matches!(self.judge(position), Judgement::Late | Judgement::Foreign)
     }
 
-    /// Returns whether a recovery in its history has given up the era of a position.
+    /// Returns whether an earlier recovery in the plan's history has discarded the entry at a
+    /// position.
     pub fn supersedes(&self, position: Position) -> bool {
         matches!(self.judge(position), Judgement::Superseded | Judgement::Late)
     }
@@ -269,7 +297,8 @@ impl RecoveryPlan {
         self.base.is_intact
     }
 
-    /// Returns what the service wants an operator to know of, such as buckets with locks.
+    /// Returns the items that the service wants reported to the operator, such as buckets with
+    /// locks.
     pub fn notable(&self) -> BTreeSet<String> {
         let of_logs = self.steps.iter().flat_map(|(range, _)| &range.notable);
         self.base.notable.iter().chain(of_logs).cloned().collect()
@@ -280,7 +309,7 @@ impl RecoveryPlan {
         self.base.state_dir().map(|disk| disk.name())
     }
 
-    /// Returns about how many bytes the new state takes, and how many more its making needs.
+    /// Estimates the size of the new state file, and the additional space to build it, in bytes.
     pub fn bytes_needed(&self) -> (u64, u64) {
         let entries: u64 = self.steps.iter().map(|(range, _)| range.bytes).sum();
         (self.base.state_bytes, self.base.sort_bytes + entries)
@@ -292,12 +321,12 @@ impl RecoveryPlan {
         Position { era, leader: era.id, term: self.end.term.saturating_add(1), index }
     }
 
-    /// Makes the directory of the only voter of a new era, which supersedes the eras of `known`. The
-    /// directory is empty, or the caller has moved the state file of the base there. Returns false
-    /// if a damaged row has stopped it before the last entry. Blocking.
+    /// Creates the directory of the sole voter of a new era, which supersedes the eras of `known`.
+    /// The directory must be empty, or hold only the base's state file, moved there by the caller.
+    /// Returns false if a corrupt row stopped the replay before the last entry. Blocking.
     ///
     /// # Errors
-    /// If a file fails. The directory then holds no replica.
+    /// If a file cannot be read or written. The directory then holds no replica.
     pub fn build(
         &self,
         config: &GroupConfig,

@@ -1,7 +1,10 @@
-//! Carries out a plan: makes a state file from its base, and applies its entries. Everything here
-//! blocks.
+//! Executes a recovery plan: creates a state file from its base, and applies its entries.
 //!
-//! Invariant: the directory gets its identity last, so it never holds half a replica.
+//! `build` then makes the result the sole voter of a new era (see `history`). `group::rebuild` uses
+//! only `receive` and `replay`, and stays in the same era. All functions block.
+//!
+//! Invariant: the identity file is written last, so a crash never leaves a partial replica that
+//! could be opened.
 
 use std::sync::Arc;
 
@@ -27,10 +30,9 @@ use crate::replica::setup::{create_log, open_reserve, state_config};
 
 /// The number of rows after which a replay makes a checkpoint, so that redb reuses freed pages.
 const CHECKPOINT_ROWS: u64 = 1 << 17;
-/// Bytes of a state file that are copied at once.
+/// Bytes per read when a state file is copied.
 const COPY_BYTES: usize = 4 << 20;
 
-/// How a replay has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Replayed {
     /// False if a damaged row has stopped it.
@@ -157,7 +159,6 @@ pub(crate) fn replay<M: StateMachine>(
     Ok(replayed)
 }
 
-/// What [`apply`] has done.
 struct AppliedBatch {
     /// The number of rows that it wrote.
     rows: u64,
@@ -190,7 +191,8 @@ fn apply<M: StateMachine>(
                 Ok(_) => {}
                 Err(StoreError::Corrupt { .. }) => {
                     batch.rollback_entry();
-                    // If all checksums fit, the machine refused the row the first time too.
+                    // If no checksum failed, the state machine itself rejected the row, and it did
+                    // so when the entry was first applied too.
                     if health.has_damaged_rows() {
                         (progress.position, is_blocked) = (before, true);
                         break;

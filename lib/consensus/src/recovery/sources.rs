@@ -1,5 +1,11 @@
-//! Reads what a recovery can use: *bases*, which have all rows at some entry, and *ranges* of entries
-//! without a gap. Everything here blocks, and nothing changes a file.
+//! Reads the sources of a recovery from replica directories and backups.
+//!
+//! A *base* is a state file or a snapshot, which has all rows at some entry. A *range* is a
+//! sequence of consecutive entries. A corrupt log yields one range for each readable stretch, so
+//! that another source can fill the gaps. The planner keeps only a summary of each range, and the
+//! replay reads the entries again.
+//!
+//! All functions block, and none modifies a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -186,8 +192,8 @@ impl Base {
     }
 }
 
-/// An entry that a plan must know: the id of a leader, or the last entry of a term or of the
-/// committed part.
+/// An entry that the planner tracks: a leader ID, the last entry of a term, or the last committed
+/// entry.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderChange {
     pub(super) index: u64,
@@ -200,7 +206,7 @@ enum RangeFile {
     Backup(BackupFile),
 }
 
-/// Entries without a gap.
+/// A summary of consecutive entries in a log or a backup file.
 pub(crate) struct LogRange {
     pub(super) name: String,
     disk: Arc<dyn DiskIo>,
@@ -211,8 +217,8 @@ pub(crate) struct LogRange {
     anchor: Position,
     /// By index. The last entry is among them.
     pub(super) leader_changes: Vec<LeaderChange>,
-    /// The voters after each committed change of membership, by its index. They are not named at
-    /// the end of a joint change, nor in a backup.
+    /// The voters after each committed membership change, by index. `None` for an entry that leaves
+    /// a joint configuration, and in a backup, because neither lists them.
     pub(super) voters: BTreeMap<u64, Option<VoterSets>>,
     /// The last entry that is known to be committed.
     pub(super) committed: u64,
@@ -224,7 +230,7 @@ pub(crate) struct LogRange {
 }
 
 impl LogRange {
-    /// Describes entries, of which there must be one.
+    /// Summarizes `entries`, which must not be empty.
     fn new(
         facts: &MachineFacts,
         (disk, file): (&Arc<dyn DiskIo>, RangeFile),
@@ -272,12 +278,14 @@ impl LogRange {
         self.leader_changes.last().map_or((0, 0), |change| (change.term, change.index))
     }
 
-    /// Returns whether it has the entry after `end`, in the same history as far as that shows.
+    /// Returns whether this range has the entry after `end`, and nothing shows that it belongs to
+    /// another history.
     pub(super) fn continues(&self, end: LogCursor) -> bool {
         if !(self.after.0..self.last().1).contains(&end.index) {
             return false;
         }
-        // Entries of one term follow one another, whatever was before them.
+        // If the term before the range is unknown, use that of its first entry. Entries of one term
+        // are consecutive, so a matching term still proves continuity.
         let next = self
             .leader_changes
             .iter()

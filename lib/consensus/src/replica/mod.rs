@@ -1,23 +1,24 @@
-//! A group's directory: its lock, its creation as a whole, its identity.
+//! A replica's directory: its lock, its identity, and its atomic creation.
 //!
 //! ```text
 //!  DIR/lock               held by the process that has the group open
 //!  DIR/creating           a replica is being created; after a crash the next start begins again
-//!  DIR/identity           whose directory this is, 48 bytes; written last
+//!  DIR/identity           the cluster and raft id, 48 bytes; written last
 //!  DIR/log.*, DIR/spare.* segments (see `log`)
 //!  DIR/state.redb         rows (see `store`)
 //!  DIR/state.damaged      the state file was damaged, so the next start reads all of it
 //!  DIR/rebuild.*          markers about rebuilds, and `replay.blocked` (see `store::Marker`)
-//!  DIR/unsound            this replica was found to be wrong (see `quarantine`)
-//!  DIR/reserve            bytes to give back when the disk is full (see `store`)
+//!  DIR/unsound            this replica is quarantined (see `quarantine`)
+//!  DIR/reserve            space that is released when the disk is full (see `store`)
 //! ```
 //!
-//! A new replica begins with a durable `creating` and ends with a durable `identity`. Then
-//! `creating` is removed. So if both are missing, other files belong to a replica that lost
-//! something. It is never silently created again, because a replica that forgot its votes or its
-//! entries must not come back under its old id.
+//! An incomplete directory is either an interrupted creation, which can safely start over, or a
+//! replica that has lost files. The latter must never be recreated silently, because a replica that
+//! forgot its votes or entries must not return under its old raft id.
 //!
-//! Not here: what the files hold.
+//! To tell them apart, creation first makes `creating` durable, then the other files, then
+//! `identity`, and finally removes `creating`. If other files exist without either of the two, the
+//! replica is damaged, and opening fails.
 
 pub(crate) mod quarantine;
 pub(crate) mod setup;
@@ -72,8 +73,8 @@ impl ReplicaDir {
         }
     }
 
-    /// Returns whether a replica was ever completed here. Refuses a directory that holds parts of
-    /// one.
+    /// Returns whether a replica was completely created here. Fails if one has lost its identity
+    /// file.
     pub(crate) fn exists(&self) -> Result<bool, OpenError> {
         let names = self.names()?;
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
@@ -118,7 +119,7 @@ impl ReplicaDir {
         Ok(self.sync_names()?)
     }
 
-    /// Writes the identity file, whole or not at all.
+    /// Writes the identity file atomically.
     pub(crate) fn write_identity(&self, identity: ReplicaIdentity) -> Result<(), OpenError> {
         let disk = &*self.disk;
         let file = disk.open(IDENTITY_NEW, OpenMode::Fresh).map_err(io_error(
@@ -211,8 +212,8 @@ fn is_ours(name: &str) -> bool {
     [STATE, STATE_NEW, STATE_RUNS, RESERVE, IDENTITY_NEW].contains(&name) || is_log_file(name)
 }
 
-/// Returns the cluster whose replica a directory holds, or `None` if it holds none that this
-/// program can read.
+/// Returns the cluster of the replica in a directory, or `None` if it has no identity file that
+/// this version can read.
 pub fn cluster_of(disk: &dyn DiskIo) -> Option<Uuid> {
     let bytes = disk.open(IDENTITY, OpenMode::Existing).ok()?.read_at(0, IDENTITY_SIZE + 1).ok()?;
     Some(decode_identity(&bytes).ok()?.cluster_id)
@@ -233,8 +234,8 @@ fn encode_identity(identity: ReplicaIdentity) -> Vec<u8> {
     out
 }
 
-/// Decodes an identity. The error is the format of a file that this program does not know, if it is
-/// an identity at all.
+/// Decodes an identity file. The error holds the format number if the file is intact but has an
+/// unknown format.
 fn decode_identity(bytes: &[u8]) -> Result<ReplicaIdentity, Option<u32>> {
     let Some((checked, crc)) = bytes.split_last_chunk::<4>() else { return Err(None) };
     if crc::crc32c(checked).to_le_bytes() != *crc
@@ -258,8 +259,8 @@ fn decode_identity(bytes: &[u8]) -> Result<ReplicaIdentity, Option<u32>> {
     })
 }
 
-/// Checks the feature level of the replica in a directory, and only reads its files. One that cannot
-/// be read passes, because opening it says better what is wrong.
+/// Checks that this version supports the feature level of the replica in a directory, without
+/// modifying it. An unreadable replica passes, because opening it gives a better error.
 ///
 /// # Errors
 /// [`OpenError::TooOld`] or [`OpenError::Format`] if it needs another version.

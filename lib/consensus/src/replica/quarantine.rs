@@ -1,11 +1,10 @@
-//! A marker in a group's directory that its replica is wrong and must not be opened again.
+//! Quarantine: a marker file that keeps a replica with wrong rows from being opened again.
 //!
-//! A replica whose rows are damaged, or differ from those of most others, ends itself. A supervisor
-//! would start it again, and a replay repairs nothing. It would vote, perhaps lead, and answer from
-//! wrong rows until the fault is found again. So the marker is durable before the process ends, and
-//! the next start is refused with the reason.
-//!
-//! Not here: how the fault is found (see `driver`, and the services).
+//! A replica stops if its rows are corrupt or differ from those of the majority (see
+//! `driver::state_hashes`). But a supervisor would restart it, and a replay repairs nothing. It
+//! would vote, perhaps lead, and serve wrong rows until the problem was detected again. So the
+//! marker is made durable before the replica stops, and the next start fails with the recorded
+//! reason.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,7 +15,6 @@ use store::end_replica;
 use crate::error::OpenError;
 use crate::replica::io_error;
 
-/// The marker's name.
 pub(crate) const QUARANTINE_FILE: &str = "unsound";
 
 /// The maximum number of bytes of the reason that are read.
@@ -25,8 +23,9 @@ const REASON_BYTES_MAX: usize = 1024;
 /// The end of the reason if the replica's rows differ from those of a majority.
 pub(crate) const OUTVOTED: &str = "differ from those of most voters";
 
-/// Returns whether the replica in a directory ended because a majority had other rows. That majority
-/// may be wrong. A marker whose reason is missing or cannot be read counts too. Blocking.
+/// Returns whether the replica in a directory was quarantined because its rows differed from a
+/// majority's. That majority may be wrong. A marker whose reason is missing or cannot be read
+/// counts too. Blocking.
 ///
 /// # Errors
 /// If the directory cannot be listed.
@@ -56,7 +55,7 @@ fn write_marker(disk: &dyn DiskIo, why: &str) -> io::Result<()> {
     disk.sync_names()
 }
 
-/// Refuses a directory with the marker.
+/// Fails with `OpenError::Quarantined` if the directory has the marker.
 pub(crate) fn refuse(disk: &dyn DiskIo, raft_id: u64) -> Result<(), OpenError> {
     let names = disk.list().map_err(io_error("list", disk, ""))?;
     if !names.iter().any(|name| name == QUARANTINE_FILE) {

@@ -24,7 +24,7 @@
 //! wrote.
 //!
 //! Only this module knows that format. Not here: the order in which a whole file is read (`walk`),
-//! what becomes of a damaged file (`consensus::state`, and the datanode's `index`).
+//! what becomes of a damaged file (`store::state`, and the datanode's `index`).
 
 mod walk;
 

@@ -1,29 +1,34 @@
-//! Authentication between nodes. Each call and each response carries a signature made with the
-//! cluster key.
+//! Mutual authentication of internal calls with the cluster key.
+//!
+//! Anyone who can reach an internal port could otherwise send commands to OM, replay a captured
+//! call, or impersonate a node by listening on its port. So every request and response carries an
+//! HMAC made with the cluster key:
 //!
 //! ```text
-//!   call    x-ferrozone-cluster: cluster id             x-ferrozone-time:   Unix milliseconds
-//!           x-ferrozone-from:    the caller's node      x-ferrozone-nonce:  16 random bytes, hex
-//!           x-ferrozone-to:      host:port called       x-ferrozone-digest: body's SHA-256, hex
-//!           x-ferrozone-mac:     HMAC-SHA256 over all of these, the method, path and query; hex
-//!           x-ferrozone-protocol: the caller's protocol version, which is not signed
-//!           x-ferrozone-level:   the highest feature level of the caller's program, not signed
-//!   answer  x-ferrozone-time, x-ferrozone-digest
-//!           x-ferrozone-mac:     over the call's nonce, the status, the digest and the time
+//!   request   x-ferrozone-cluster   cluster ID
+//!             x-ferrozone-from      the caller's node
+//!             x-ferrozone-to        the host:port that is called
+//!             x-ferrozone-time      Unix milliseconds
+//!             x-ferrozone-nonce     16 random bytes, hex
+//!             x-ferrozone-digest    SHA-256 of the body, hex
+//!             x-ferrozone-mac       HMAC-SHA256 of the six above, method, path and query; hex
+//!             x-ferrozone-protocol  the caller's protocol version, not signed
+//!             x-ferrozone-level     the highest feature level that the caller supports, not signed
+//!   response  x-ferrozone-time, x-ferrozone-digest
+//!             x-ferrozone-mac       HMAC of the request's nonce, the status, digest and time
 //! ```
 //!
-//! The digest has its own header so that the receiver can check the signature before it reads the
-//! body, and then check the body against the digest. The digest of a stream covers only the head
-//! frame; chunk CRCs and the end frame protect the rest. The signature in a response keeps a
-//! program without the key from answering on a node's port.
+//! The digest has its own header, so that the receiver can verify the signature before it reads the
+//! body. For a streamed request it covers only the head frame, and a streamed response has none.
+//! Chunk CRCs and the end frame protect the rest against corruption and truncation.
 //!
 //! Invariants:
-//! * A call is accepted only once. Its nonce is remembered for as long as its time would be
-//!   accepted. If there is no room for more nonces, calls are refused; no nonce is forgotten early.
-//! * A restart forgets the nonces. A call that is replayed after a restart is harmless, because
-//!   commands are idempotent and ids are written once.
-//! * A call that was captured on its way to one node is refused by every other node, because it
-//!   names its receiver.
+//! * A process accepts each call only once. It remembers the nonce for as long as the timestamp is
+//!   acceptable. When the nonce cache is full, it rejects calls instead of evicting nonces.
+//! * A restart clears the nonce cache. A replay after a restart is harmless, because commands are
+//!   idempotent and block IDs are written only once.
+//! * A call captured on its way to one node is rejected by all others, because its receiver is
+//!   signed.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,16 +55,16 @@ const MAC: &str = "x-ferrozone-mac";
 const PROTOCOL_HEADER: &str = "x-ferrozone-protocol";
 const LEVEL: &str = "x-ferrozone-level";
 
-/// The version of these headers and their signature. What is sent with them changes with the
-/// feature level instead, so that nodes can be replaced one by one.
+/// The version of these headers and their signature. Message bodies are versioned by the feature
+/// level instead, which allows rolling upgrades.
 const PROTOCOL: u32 = 1;
 
-/// Part of the signature of a call, so that a signature made for another purpose never passes for a
-/// call.
+/// Domain separator for request signatures, so that a MAC made for another purpose is never valid
+/// here.
 const CALL: &str = "ferrozone call 2";
-/// The same for a response.
+/// Domain separator for responses.
 const RESPONSE: &str = "ferrozone answer 1";
-/// The same for the message that ends the response to a stream.
+/// Domain separator for the receipt that ends an upload.
 const RECEIPT: &str = "ferrozone receipt 1";
 
 /// How long a call can be accepted: from `CLOCK_SKEW_MS` before its time until `CLOCK_SKEW_MS`
@@ -70,7 +75,7 @@ const WINDOW_MS: u64 = 2 * CLOCK_SKEW_MS;
 /// about 80 MiB.
 const NONCES_MAX: usize = 4 << 20;
 
-/// Minimum time between two log lines about refused calls, in milliseconds.
+/// Minimum time between two log lines about rejected calls, in milliseconds.
 const WARN_INTERVAL_MS: u64 = 60_000;
 
 /// Maximum length of a node's name in a signature, in bytes.
@@ -81,7 +86,7 @@ pub(crate) type Nonce = [u8; 16];
 /// A SHA-256 digest.
 pub(crate) type BodyDigest = [u8; SECRET_BYTES];
 
-/// Why a call was refused.
+/// Why a call failed authentication.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RpcAuthError {
     /// It has no signature, or a malformed one.
@@ -99,7 +104,7 @@ pub(crate) enum RpcAuthError {
         /// The protocol that the caller speaks, or 0 if it does not say.
         theirs: u32,
     },
-    /// The caller's program is too old for this cluster.
+    /// The caller's version is too old for the cluster's feature level.
     #[error(
         "the cluster was upgraded to feature level {own}, and the caller supports only {theirs}: \
          start it with the version that the other nodes run"
@@ -131,7 +136,7 @@ pub(crate) enum RpcAuthError {
     /// It was received before.
     #[error("the request is a replay")]
     Replayed,
-    /// There is no room to remember its nonce.
+    /// The nonce cache is full.
     #[error("too many concurrent requests")]
     Overloaded,
     /// The body does not match the digest in the signature.
@@ -269,12 +274,12 @@ pub struct Verifier {
     receivers: Vec<HostPort>,
     nonces: Mutex<RpcNonceCache>,
     warned_ms: AtomicU64,
-    /// Tells the cluster's feature level, if this node has a replica of OM or SCM.
+    /// Returns the cluster's feature level, if this node has a replica of OM or SCM.
     level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
 }
 
-/// The nonces of the current window and the one before. Only half of each nonce is kept. By chance,
-/// a half repeats once in 10^12 calls.
+/// The nonces of the current and the previous window. Only 64 bits of each are kept, which causes
+/// about one false replay in 10^12 calls.
 #[derive(Default)]
 struct RpcNonceCache {
     since_ms: UnixMs,
@@ -303,14 +308,14 @@ impl Verifier {
         Arc::new(Self { key, clock, receivers, nonces, warned_ms, level: OnceLock::new() })
     }
 
-    /// Refuses callers whose program does not support the feature level that `level` returns. Only
-    /// the first call counts.
+    /// Rejects callers that do not support the feature level that `level` returns. Later calls of
+    /// this method have no effect.
     pub fn require_level(&self, level: impl Fn() -> FeatureLevel + Send + Sync + 'static) {
         let _ = self.level.set(Box::new(level));
     }
 
-    /// Returns the nonce of a call, even if the call is not authenticated. Refusals carry a
-    /// signature too, so that a node with a wrong clock finds out.
+    /// Returns the nonce of a call, even an unauthenticated one. Rejections are signed too, so that
+    /// a caller can trust their timestamp and detect clock skew.
     pub(crate) fn nonce(headers: &HeaderMap) -> Option<Nonce> {
         bytes_of(text(headers, NONCE))
     }
@@ -443,7 +448,7 @@ impl std::fmt::Debug for Verifier {
 impl RpcNonceCache {
     fn insert(&mut self, nonce: &Nonce, now_ms: UnixMs) -> Result<(), RpcAuthError> {
         let nonce = u64::from_le_bytes(nonce[..8].try_into().expect("eight bytes"));
-        // The clock was set back. A window that began in the future would fill up and refuse every
+        // The clock was set back. A window that starts in the future would fill up and reject every
         // call.
         if self.since_ms > now_ms.saturating_add(WINDOW_MS) {
             self.since_ms = now_ms;

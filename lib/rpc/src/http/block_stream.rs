@@ -1,4 +1,4 @@
-//! Sends blocks to datanodes and reads them over HTTP, as streams of frames.
+//! Writes and reads blocks over HTTP, as streams of frames (see `frame`).
 //!
 //! ```text
 //!   write  PUT /block/v1
@@ -8,16 +8,17 @@
 //!   probe  POST /block/v1/probe head(Probe)         -->  <-- RpcResponse<ProbeReply>
 //! ```
 //!
-//! The query of each request is the id of the datanode, because a node has one for each disk.
+//! A *run* is up to 1 MiB of consecutive chunks with their CRCs. A *probe* returns the health of
+//! all data disks of a node. The other calls name one datanode by its ID in the query string,
+//! because a node runs one per disk. `POST /block/v1/replica` fetches a whole replica (see
+//! `replica_stream`).
 //!
-//! Every write takes one round trip. The receipt of a longer block may come before its end (see
-//! `upload`).
+//! Every write takes one round trip. A block of up to 1 MiB is buffered and gets an ordinary
+//! response. A longer one is streamed, and its outcome comes in a signed `receipt` frame. If the
+//! write fails, that frame may arrive before the body is complete (see `upload`).
 //!
-//! Invariants:
-//! * The receiver of a chunk, caller or datanode, checks it against its CRC.
-//!
-//! Not here: what else a datanode checks (token, ids, lengths), how it stores blocks, whole
-//! replicas (`replica_stream`).
+//! Invariant: the receiver of a chunk, whether caller or datanode, verifies its CRC. Tokens, IDs
+//! and lengths are checked by the datanode itself.
 
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ use super::{
 };
 use crate::service::{CallError, ChunkStream, DatanodeService, ReplicaStream};
 
-/// Maximum number of bytes to read and discard after a short block was refused.
+/// Maximum number of bytes to read and discard after a small block was rejected.
 const DRAIN_BYTES_MAX: usize = 2 * CHUNK_RUN_BYTES_MAX;
 
 /// A datanode in another process.
@@ -66,7 +67,7 @@ const DRAIN_BYTES_MAX: usize = 2 * CHUNK_RUN_BYTES_MAX;
 pub struct DatanodeStub {
     transport: Arc<Transport>,
     peer: HostPort,
-    /// What follows the path of each request.
+    /// The query string that selects the datanode, including the `?`.
     query: String,
 }
 
@@ -217,7 +218,7 @@ impl DatanodeService for DatanodeStub {
     }
 }
 
-/// Whether a block is sent and received as a whole.
+/// Whether a block is small enough to be buffered instead of streamed.
 fn is_short(request: &WriteBlock) -> bool {
     request.length <= CHUNK_RUN_BYTES_MAX as u64
 }
@@ -361,7 +362,7 @@ async fn serve_probe(
         Ok(opened) => opened,
         Err(refusal) => return refusal,
     };
-    // A datanode that does not serve is left out, which tells the caller so.
+    // A datanode that is out of service is omitted, which the caller interprets as dead.
     let mut disks = Vec::new();
     for datanode in (router_state.lookup)(None) {
         disks.extend(datanode.probe().await.unwrap_or_default());

@@ -1,11 +1,10 @@
-//! The serving side of a call: authenticates the call, then reads it, then answers with a
-//! signature.
+//! The server side of a call: authenticates the request, reads its body, and signs the response.
 //!
 //! Invariants:
-//! * No byte of a body is used before the call's head is authenticated.
-//! * Every response to a call with a nonce carries a signature, even a refusal.
+//! * No byte of a body is used before the request's headers are authenticated.
+//! * Every response to a request with a nonce is signed, including rejections.
 //!
-//! Not here: what bodies hold (see `rpc`, `upload`, `block_stream`).
+//! The bodies are defined in `unary`, `upload`, `block_stream` and `packet_stream`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -30,17 +29,17 @@ use super::unary::encode_outcome;
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE};
 use crate::service::CallError;
 
-/// An authenticated call that is being answered.
+/// An authenticated call that awaits its response.
 #[derive(Debug, Clone)]
 pub struct RpcExchange {
     verifier: Arc<Verifier>,
-    /// None only if the call was refused and had no nonce.
+    /// `None` only if the call was rejected and had no nonce.
     nonce: Option<Nonce>,
 }
 
 impl RpcExchange {
     /// Authenticates a call and reads its body of at most `bytes_max` bytes. `Err` holds the
-    /// response to a refused call.
+    /// response to send if the call is rejected.
     pub async fn receive(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
@@ -107,7 +106,6 @@ impl RpcExchange {
         self.respond_bytes(bytes)
     }
 
-    /// Answers with `bytes`.
     pub(crate) fn respond_bytes(&self, bytes: Vec<u8>) -> Response {
         (self.signature(StatusCode::OK, Some(&body_digest(&bytes))), Bytes::from(bytes))
             .into_response()
@@ -235,7 +233,7 @@ struct RpcRefusal {
 }
 
 impl RpcRefusal {
-    /// Creates a refusal of a request whose body has been read.
+    /// Creates a rejection of a request whose body has been read.
     fn new(status: StatusCode, text: impl Into<String>) -> Self {
         Self { status, text: text.into(), rest: None }
     }

@@ -1,4 +1,8 @@
-//! The frames of streams. A stream is cut into frames, and the last frame marks its end.
+//! The framing of streamed bodies.
+//!
+//! A stream is too large to buffer, and may fail after its HTTP status was sent. So it is split
+//! into frames that are verified one by one, and a final frame reports success or failure. Data
+//! travels in *runs* of consecutive 64 KiB chunks, up to 1 MiB per frame.
 //!
 //! ```text
 //!   frame:  | kind, 1 byte | 0 0 0 | payload length, u32 LE | payload |
@@ -6,8 +10,8 @@
 //!   2 run     | data length, u32 LE | one CRC32C per 64 KiB chunk, u32 LE each | data |
 //!   3 end     | bytes of data in all runs, u64 LE |
 //!   4 error   MessagePack: Failure. Ends the stream.
-//!   5 go      empty: the receiver is ready for the runs
-//!   6 receipt | signature, 32 bytes | MessagePack: answer |. Ends the stream.
+//!   5         unused
+//!   6 receipt | signature, 32 bytes | MessagePack: outcome |. Ends the stream.
 //!   7 replica MessagePack: replication, deletion done, blocks, bytes
 //!   8 block   MessagePack: local id, length, digest
 //!   9 skipped MessagePack: the CRCs of chunks, or the ids of blocks, whose data is not sent
@@ -16,9 +20,8 @@
 //!
 //! Invariants:
 //! * Lengths are checked before memory is allocated. At most one frame is buffered.
-//! * The receiver refuses a run whose chunks do not match their CRCs.
-//! * A stream that ends without an `end` frame, or whose `end` frame has the wrong byte count, is
-//!   broken.
+//! * The receiver rejects a run whose chunks do not match their CRCs.
+//! * A stream of runs fails if its `end` frame is missing or has the wrong byte count.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
@@ -49,7 +52,6 @@ const SIGNED: u8 = 10;
 /// Size of a signature in bytes.
 pub(crate) const MAC_BYTES: usize = 32;
 
-/// A received frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Frame {
     /// The message that a stream begins with. It is still encoded, because its digest is checked
@@ -157,9 +159,9 @@ fn put_frame_head(buffer: &mut BytesMut, kind: u8, payload: usize) {
 /// Reads frames from a body.
 pub(crate) struct FrameReader<S> {
     body: S,
-    /// The beginning of the current frame. It has room for exactly that frame.
+    /// The part of the current frame that has arrived, with capacity for exactly that frame.
     buffer: BytesMut,
-    /// What the body has yielded after it.
+    /// Bytes received from the body but not yet copied to `buffer`.
     unread: Bytes,
     /// Number of data bytes in the runs so far.
     total: u64,
@@ -171,7 +173,6 @@ where
     S: Stream<Item = Result<Bytes, E>> + Unpin,
     E: std::fmt::Display,
 {
-    /// Creates a reader of `body`.
     pub(crate) fn new(body: S) -> Self {
         Self { body, buffer: BytesMut::new(), unread: Bytes::new(), total: 0, is_done: false }
     }
@@ -184,8 +185,8 @@ where
         outcome
     }
 
-    /// Like [`Self::next`], for a stream without an end frame. Returns None if the body ends between
-    /// two frames. Nothing is lost if the future is dropped.
+    /// Like [`Self::next`], for a stream without an end frame. Returns `None` if the body ends
+    /// between two frames. Cancel-safe.
     pub(crate) async fn next_unless_ended(&mut self) -> Result<Option<Frame>, Failure> {
         while self.buffer.is_empty() && self.unread.is_empty() {
             let Some(data) = self.body.next().await else {

@@ -1,4 +1,4 @@
-//! Calls to OM, SCM, datanodes and gateways in other processes of the cluster, over HTTP/1.1.
+//! The HTTP/1.1 transport for calls to OM, SCM, datanodes and gateways in other processes.
 //!
 //! ```text
 //!   caller           request                           served by              body
@@ -10,23 +10,26 @@
 //!                    POST /block/v1/replica            datanode_router        returns a replica
 //! ```
 //!
-//! * `auth`: every call and every response proves that its sender knows the cluster key. `tls`:
-//!   certificates, in addition to that.
-//! * `rpc`: calls with one message in each direction. `upload`: streams that a service receives.
-//!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the
-//!   frames of these streams. `packet_stream`: the long-lived streams between Raft's peers.
-//! * `transport`: the calling side. `exchange`, `serve`, `pending`, `user_slots`: the serving
-//!   side.
-//! * `throttle`: limits wrong signatures on the ports of users and operators.
+//! | modules | purpose |
+//! | --- | --- |
+//! | `auth`, `tls` | signatures with the cluster key, and certificates in addition to them |
+//! | `transport` | the client side: connection pools and the classification of failures |
+//! | `serve`, `exchange` | the server side: the accept loop, and the handling of one call |
+//! | `unary` | calls with one message in each direction |
+//! | `frame`, `upload` | the framing of streams, and streams from a caller to a service |
+//! | `block_stream`, `replica_stream` | blocks and container replicas to and from datanodes |
+//! | `packet_stream` | long-lived streams between Raft peers |
+//! | `pending`, `user_slots`, `principal` | limits on connections before and after authentication |
+//! | `throttle` | a rate limit on wrong signatures from users and operators |
 //!
 //! Invariants:
-//! * No body is buffered beyond its limit: `RPC_BYTES_MAX` for messages (more for reports to SCM),
-//!   one frame for streams.
-//! * A stream without its end frame is never taken for complete.
-//! * A failure says whether the call may have taken effect. `Retry` means that it has not.
+//! * Buffering is bounded: `RPC_BYTES_MAX` for a message (more for reports to SCM), and one frame
+//!   for a stream.
+//! * A stream without its end frame is never treated as complete.
+//! * A failure's status tells whether the call may have taken effect. `Retry` means that it has
+//!   not.
 //!
-//! Not here: what the calls mean (`wire`), who leads (`crate::failover`), what Raft peers send
-//! (crate `peers`).
+//! The messages are defined in `wire`, and `crate::failover` finds the leader.
 
 mod auth;
 mod block_stream;
@@ -66,13 +69,13 @@ pub use user_slots::UserSlot;
 pub const OM_PATH: &str = "/om/v1";
 /// The path for calls to SCM.
 pub const SCM_PATH: &str = "/scm/v1";
-/// The path at which an OM replica takes calls for the leader, from nodes that cannot reach it.
+/// The path at which an OM replica accepts calls to forward to the leader.
 pub const OM_RELAY_PATH: &str = "/om/v1/relay";
-/// The same for SCM.
+/// The path at which an SCM replica accepts calls to forward to the leader.
 pub const SCM_RELAY_PATH: &str = "/scm/v1/relay";
 /// The path for operators' calls to a gateway.
 pub const GATEWAY_PATH: &str = "/gateway/v1";
-/// The path for calls about what a node's disks hold of the metadata.
+/// The path for queries about the metadata on a node's disks.
 pub const NODE_PATH: &str = "/node/v1";
 /// The path at which a datanode receives blocks.
 pub const WRITE_PATH: &str = "/block/v1";
@@ -111,8 +114,8 @@ pub const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// How long to wait for the response to a message. A commit behind a stalled disk takes seconds,
 /// and a dead peer never answers.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a datanode may take to acknowledge a block after its last byte. Under full load, several
-/// MiB of each block still wait in the connection's buffers by then.
+/// How long a datanode may take to acknowledge a block after its last byte. Under full load,
+/// several MiB of each block still wait in the connection's buffers by then.
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(60);
 /// How long to wait for the next run of a block that is being read.
 pub const READ_IDLE_DEADLINE: Duration = Duration::from_secs(30);

@@ -1,20 +1,24 @@
-//! Long-lived streams of packets, which Raft's peers send each other.
+//! Long-lived streams of packets between Raft peers.
+//!
+//! With one HTTP call per packet, each packet would wait for the previous response. So a sender
+//! keeps one request open, writes packets to its body, and never waits for a reply:
 //!
 //! ```text
 //!   head(stream id) signed signed signed .. -->
 //!                                           <-- signed(Acknowledgement), a few times a second
 //! ```
 //!
-//! The sender never waits for a reply. A packet is cut into frames of at most 16 KiB. The receiver
-//! acknowledges frames, so a link that is slow differs from one that is silent, however long a packet
-//! is. Packets that are under way when a stream ends are lost.
+//! The sender must still detect a dead link, and a timeout per packet would also fail a large
+//! packet on a slow link. So packets are split into frames of at most 16 KiB, and the receiver
+//! reports how many frames have arrived. The stream fails if these acknowledgements stop while
+//! frames are outstanding. Packets in flight are then lost, which Raft tolerates.
 //!
 //! Invariants:
-//! * The signature of a frame covers the stream's id, the direction and the frame's number. So a frame
-//!   that is forged, repeated, left out or taken from another stream ends the stream.
-//! * No more than one frame is buffered before its signature is checked.
+//! * A frame's signature covers the stream ID, the direction and the frame's sequence number. So a
+//!   frame that is forged, replayed, dropped or taken from another stream ends the stream.
+//! * At most one frame is buffered before its signature is verified.
 //!
-//! Not here: what packets hold (`consensus`), their queues (the crate `peers`).
+//! `consensus` defines the packets, and `crate::peers` queues them.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -47,9 +51,9 @@ use super::transport::{Traffic, Transport};
 use super::upload::{BodyPiece, channel_body};
 use super::{BODY_IDLE_DEADLINE, CONNECT_DEADLINE, IDLE_TIMEOUT};
 
-/// Part of the signature of a frame with a piece of a packet.
+/// Domain separator for the signatures of packet frames.
 const PACKET: &str = "ferrozone packet 1";
-/// The same for an acknowledgement.
+/// Domain separator for acknowledgements.
 const ACKNOWLEDGEMENT: &str = "ferrozone acknowledgement 1";
 /// The maximum bytes of a packet in one frame. One more byte says whether the packet ends there.
 const PIECE_BYTES_MAX: usize = MESSAGE_BYTES_MAX - MAC_BYTES - 1;
@@ -63,7 +67,7 @@ const OPEN_DEADLINE: Duration = CONNECT_DEADLINE.saturating_mul(3);
 struct Acknowledgement {
     /// The number of frames that have arrived.
     frames: u64,
-    /// Why the latest packet was refused, if it was.
+    /// The error, if the receiver rejected the latest packet.
     refusal: Option<Failure>,
 }
 
@@ -115,13 +119,14 @@ impl FrameSigner {
 }
 
 impl Transport {
-    /// Opens a stream and sends `first`, and then `packets` as they come. `on_acknowledged` is called
-    /// whenever the peer has received more, with the reason if it has refused the latest packet.
+    /// Opens a stream and sends `first`, followed by `packets` as they become available.
+    /// `on_acknowledged` is called for each acknowledgement, with the error if the peer rejected
+    /// the latest packet.
     ///
-    /// Returns when `packets` has ended, or has been idle for a while.
+    /// Returns when `packets` ends or has been idle for 45 seconds.
     ///
     /// # Errors
-    /// If the peer cannot be reached, ends the stream, or is silent while frames are under way.
+    /// If the peer is unreachable, closes the stream, or stops acknowledging outstanding frames.
     pub async fn send_packets(
         &self,
         (peer, path): (&HostPort, &str),
@@ -144,8 +149,8 @@ impl Transport {
             let response = timeout(OPEN_DEADLINE, opened).await.map_err(|_| silent(peer))??;
             let checker = FrameSigner::new(self.key(), ACKNOWLEDGEMENT, &stream_id);
 
-            // Opening has taken at least a round trip. So a stream that ends because its link has
-            // become slower is followed by a more patient one.
+            // Opening took at least one round trip. Adding that time lets the timeout adapt: if a
+            // stream fails because the link has slowed down, its successor waits longer.
             let limit = STALL_TIMEOUT + PROBE_INTERVAL + begun.elapsed();
             watch_acknowledgements(
                 (peer, limit),
@@ -205,7 +210,8 @@ where
     S: Stream<Item = Result<Bytes, E>> + Unpin,
     E: std::fmt::Display,
 {
-    // Intervals are counted instead of measured, so a pause of this process is no silence.
+    // Count intervals instead of reading the clock, so that a pause of this process causes no
+    // timeout.
     let (mut acknowledged, mut silence, mut idleness) = (0, Duration::ZERO, Duration::ZERO);
     while idleness < IDLE_TIMEOUT {
         let frame = timeout(PROBE_INTERVAL, frames.next_unless_ended()).await;
@@ -234,8 +240,8 @@ fn silent(peer: &HostPort) -> Failure {
 }
 
 impl RpcExchange {
-    /// Answers a stream of packets, each of at most `bytes_max` bytes. `deliver` must not wait. A
-    /// packet that it refuses does not end the stream.
+    /// Serves a stream of packets, each of at most `bytes_max` bytes. `deliver` must not wait. If
+    /// it rejects a packet, the stream continues.
     pub async fn receive_packets<D, F>(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
@@ -263,7 +269,7 @@ impl RpcExchange {
             stop,
         };
 
-        // The first frame is acknowledged at once, so that the sender soon learns of a refusal.
+        // Acknowledge the first frame immediately, so that the sender learns of a rejection early.
         let first = receiver.next_response(true).await;
         let responses = stream::unfold(Some((receiver, Some(first))), async |state| {
             let (mut receiver, first) = state?;
@@ -318,9 +324,9 @@ struct PacketReceiver<D> {
     packet: BytesMut,
     bytes_max: usize,
     deliver: D,
-    /// What the sender has not been told yet.
+    /// The acknowledgement that has not been sent yet.
     news: Option<Acknowledgement>,
-    /// Fires when the news are due. Without any, it fires when the sender counts as gone.
+    /// Fires when the pending acknowledgement is due, or otherwise when the sender has timed out.
     timer: Pin<Box<Sleep>>,
     stop: Option<ListenerStop>,
 }

@@ -1,17 +1,18 @@
-//! Limits the connections that are not authenticated yet, so that they cannot keep others out.
+//! Limits unauthenticated connections, so that they cannot lock out legitimate clients.
 //!
-//! Anyone who can reach a port can open connections and send nothing. So a connection waits in the
-//! pending list until its first call with a valid signature. On an internal port the signature is
-//! made with the cluster key; on the S3 port it is made with a user's key. A caller with a key
-//! needs only a moment for that. When too many connections wait, the oldest one from the address
-//! with the most is closed. A caller with a key is authenticated long before its turn comes.
+//! Anyone who can reach a port can open connections and send nothing. With a plain connection
+//! limit, an attacker would fill every slot. So a new connection is *pending* until its first
+//! request with a valid signature, made with the cluster key on an internal port or a user's key on
+//! the S3 port.
 //!
-//! One address may fill the list, because it may be a proxy or a client that opens many connections
-//! at once. It is also the first to make room for others.
+//! When the pending list is full, the oldest connection from the address with the most pending
+//! connections is closed. A legitimate client authenticates long before it becomes the oldest.
+//! There is no limit per address, because an address may be a proxy or a client that opens many
+//! connections concurrently. Such an address may fill the list, but it is the first to lose
+//! connections.
 //!
-//! Invariant: at most `pending_max` connections wait. Authenticated connections do not count.
-//!
-//! Not here: signatures (see `auth`), the accept loop (see `serve`).
+//! Invariant: at most `pending_max` connections are pending. Authenticated connections do not
+//! count.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,8 +23,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Number of leading bits that name an IPv6 network. Whoever has one address has the whole network,
-/// so it counts as one.
+/// IPv6 prefix length. A client with one address controls the whole /64, so it counts as one
+/// client.
 const NETWORK_BITS: u32 = 64;
 
 /// The connections that are not authenticated yet.
@@ -41,8 +42,7 @@ struct PendingQueues {
     next: u64,
 }
 
-/// A connection's place in the pending list. Clones share it, and the last one to be dropped gives
-/// it back.
+/// A connection's slot in the pending list. Clones share it, and dropping the last one releases it.
 #[derive(Debug, Clone)]
 pub struct PendingSlot(Arc<PendingEntry>);
 
@@ -107,7 +107,7 @@ impl PendingQueues {
         true
     }
 
-    /// Counts one connection of this address less.
+    /// Updates the count and the map after a connection from this address was removed.
     fn forget(&mut self, address: IpAddr) {
         self.count -= 1;
         if self.waiting.get(&address).is_some_and(VecDeque::is_empty) {
@@ -125,8 +125,7 @@ impl PendingQueues {
 }
 
 impl PendingSlot {
-    /// Records that a call with a valid signature has come, so the connection leaves the pending
-    /// list.
+    /// Records a request with a valid signature, and removes the connection from the pending list.
     pub fn mark_authenticated(&self) {
         if !self.0.is_authenticated.swap(true, Ordering::AcqRel) {
             self.0.pending.queues.lock().leave(&self.0);
@@ -137,7 +136,7 @@ impl PendingSlot {
         self.0.is_authenticated.load(Ordering::Acquire)
     }
 
-    /// Resolves when the connection must be closed to make room. Never resolves for an
+    /// Resolves when the connection is evicted and must be closed. Never resolves for an
     /// authenticated connection.
     pub async fn evicted(&self) {
         self.0.evicted.notified().await;
@@ -157,7 +156,7 @@ impl Drop for PendingEntry {
     }
 }
 
-/// Returns the address that stands for a client: its own, or that of its IPv6 network.
+/// Returns the address by which a client is counted: its IPv4 address, or its IPv6 /64 network.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

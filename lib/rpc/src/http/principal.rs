@@ -1,19 +1,21 @@
-//! Who holds a part of something that the console or the operators' port has only so much of, and
-//! who loses a part when there is no more.
+//! Decides who loses a share of a limited resource, such as a connection, on the console or the
+//! operators' port.
 //!
-//! A tenant can make any number of keys, sessions and users. So holders are compared in steps: first
-//! accounts, then an account's root with all its users together, and then these users.
+//! A tenant can create any number of keys, sessions and users, so a limit per key or per user is
+//! easy to evade. Usage is therefore compared hierarchically: first between accounts, then between
+//! an account's root and all its users together, and finally between those users. At each level,
+//! the largest consumer is chosen.
 //!
-//! Invariant: an account loses a part only if no other account holds more. In the same way a root
-//! loses one only if it holds as much as its users together.
+//! Invariant: an account loses a share only if no other account holds more. Likewise, a root loses
+//! one only if it holds at least as much as its users together.
 //!
-//! Not here: the shares of the S3 port (gateway).
+//! The S3 port has its own limits, in `gateway`.
 
 use std::collections::BTreeMap;
 
 use wire::om::Principal;
 
-/// The name of whoever signed a request, for display: that of the IAM user or role, or `root`.
+/// The display name of a request's signer: the name of the IAM user or role, or `root`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignerName(pub String);
 
@@ -25,7 +27,8 @@ impl SignerName {
     }
 }
 
-/// A user, a role or the root of an account, whichever of its keys it uses.
+/// The principal that resources are charged to: a user, a role or an account's root, regardless of
+/// the access key used.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Holder {
     /// The twelve-digit id of the account.
@@ -35,10 +38,11 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Returns the holder for a user or role of an account, or for its root.
+    /// Identifies a user or role of an account, or its root if `principal` is `None`.
     pub fn new(account: &str, principal: Option<&Principal>) -> Self {
         let user = principal.map(|Principal { id, session, .. }| {
-            // Many people sign in to the same role, and none can choose another subject.
+            // Many people share a role, so distinguish them by their OIDC subject, which they
+            // cannot choose.
             match session.as_ref().and_then(|session| session.web_identity.as_ref()) {
                 Some(person) => format!("{id} {}", person.subject),
                 None => id.clone(),
@@ -47,8 +51,8 @@ impl Holder {
         Self { account: account.to_owned(), user }
     }
 
-    /// Returns the index of the part that must go, given the holder and the size of each. It is the
-    /// first part of those whose holders have the most.
+    /// Chooses the item to evict, given each item's owner and size. Returns the index of the first
+    /// item of the largest consumer, or `None` if there are no items.
     pub fn loser<'a>(parts: impl IntoIterator<Item = (&'a Self, usize)>) -> Option<usize> {
         let steps: [fn(&Self) -> &str; 3] = [
             |holder| &holder.account,

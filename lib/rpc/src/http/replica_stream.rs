@@ -1,19 +1,17 @@
-//! Sends sealed replicas, or parts of them, from one datanode to another over HTTP.
+//! Streams a sealed container replica, or part of one, between datanodes.
 //!
 //! ```text
 //!   POST /block/v1/replica
 //!   head(FetchReplica) -->   <-- replica, block run skipped .. block run .. end | error
 //! ```
 //!
-//! Invariants:
-//! * The receiver gets the pieces only in the right order: a head, then as many blocks as the head
-//!   announced, each with as many chunks as it announced, then an end. Skipped blocks and chunks
-//!   count too. Anything else ends the stream with a failure.
-//! * Every chunk is checked against its CRC before it is passed on. The CRCs of every block are
-//!   checked against its digest before the next block or the end is passed on.
+//! A *run* is a frame of data (see `frame`). The decoder validates the stream, so that the
+//! receiving datanode can rely on these invariants:
+//! * Items arrive in order: a header, the announced number of blocks, each with its announced
+//!   length, and an end. Skipped blocks and chunks count too. Anything else fails the stream.
+//! * Each chunk is verified against its CRC before it is delivered. A block's CRCs are verified
+//!   against its digest before the next block or the end is delivered.
 //! * A copy is complete only when its end has arrived.
-//!
-//! Not here: storing the copy and reading it back (datanode).
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -101,8 +99,8 @@ fn frames_of(piece: ReplicaPiece, total: &mut u64) -> Result<([Bytes; 2], bool),
     })
 }
 
-/// Decodes and checks the pieces of a replica of `container`. Fails at once if the source refuses
-/// to send them.
+/// Decodes and verifies a replica of `container`. Fails immediately if the source rejects the
+/// request.
 pub(crate) async fn replica_of<S, E>(
     container: ContainerId,
     frames: FrameReader<S>,

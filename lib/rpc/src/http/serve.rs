@@ -1,16 +1,18 @@
-//! The accept loop of an internal listener and of the operators' port, with or without TLS.
+//! The accept loop for the internal port, the operators' port and the console, with optional TLS.
+//!
+//! Each connection uses a file descriptor and buffers, so their number is limited. To keep one
+//! client from taking them all, `pending` evicts unauthenticated connections, and `user_slots`
+//! divides the authenticated ones among users. The S3 port has its own loop, in `gateway`.
 //!
 //! Invariants:
-//! * An internal listener has at most `CONNECTIONS_MAX + UNPROVEN_MAX` connections, the operators'
-//!   port at most `OPERATORS_MAX`. More wait in the kernel's backlog. The limits are lower if the
-//!   process may open only few files.
-//! * The operators' port and the console's always accept another connection, because their pending
-//!   list and their user slots together are fewer than their slots.
-//! * A connection between nodes is closed if no authenticated call comes within
+//! * An internal listener has at most `CONNECTIONS_MAX + PENDING_MAX` connections, and the
+//!   operators' port at most `OPERATORS_MAX`. Further ones wait in the kernel's backlog. The limits
+//!   are lower if the process has a low file descriptor limit.
+//! * The operators' port and the console can always accept a connection, because their pending list
+//!   and user slots add up to less than their limit.
+//! * An internal connection is closed unless it makes an authenticated call within
 //!   `AUTHENTICATION_TIMEOUT`. Any connection is closed if it sends no request in time.
-//! * Shutdown waits for requests in progress, but not forever.
-//!
-//! Not here: the S3 listener (gateway), who may call (`auth`).
+//! * Shutdown waits for requests in progress, up to a deadline.
 
 use std::io;
 use std::net::SocketAddr;
@@ -40,12 +42,12 @@ use super::user_slots::{UserSlot, UserSlots};
 /// Maximum number of authenticated connections of an internal listener when its pending list is
 /// full.
 const CONNECTIONS_MAX: usize = 2048;
-/// Maximum number of connections in the pending list of an internal listener. That is twice as many
-/// calls as one process makes to another at once (`CALLS_PER_PEER_MAX`).
+/// Maximum number of pending connections on an internal listener. This is twice the number of
+/// concurrent calls from one process to another (`CALLS_PER_PEER_MAX`).
 const PENDING_MAX: usize = 1024;
-/// Maximum number of connections of the operators' port, and of the console's. Half are for callers
-/// with a signature, and three eighths for those without. The rest is room for new connections
-/// while others are being closed.
+/// Maximum number of connections on the operators' port, and on the console's. Half are for
+/// authenticated callers, and three eighths for pending ones. The rest is headroom for new
+/// connections while evicted ones are closing.
 const OPERATORS_MAX: usize = 512;
 /// Maximum size of each buffer of a connection to these two ports in bytes. A client that does not
 /// read fills it.
@@ -71,7 +73,7 @@ enum ListenerKind {
     Operators(Arc<UserSlots>),
 }
 
-/// Tells a request that lasts for ever when its listener shuts down.
+/// Notifies a long-lived request when its listener shuts down.
 #[derive(Clone)]
 pub(super) struct ListenerStop(Arc<watch::Receiver<bool>>);
 

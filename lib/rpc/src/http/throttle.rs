@@ -1,20 +1,20 @@
-//! Limits wrong signatures for each pair of client address and access key, so that nobody can guess
-//! a secret quickly.
+//! Rate-limits wrong signatures per pair of client address and access key, to prevent brute-force
+//! attacks on secrets.
 //!
-//! All ports of a process share one [`Throttle`]. The first wrong signature of a pair begins a
-//! window. Once the pair has reached the limit, all its signatures are refused until the window
-//! ends, also the right ones. Otherwise the response would still tell which guess was right.
+//! All ports of a process share one [`Throttle`]. A pair's first wrong signature starts a
+//! one-minute window. After 100 failures, all its requests are rejected until the window ends. That
+//! includes correctly signed ones, because the response would otherwise still reveal a correct
+//! guess.
 //!
 //! Invariants:
-//! * The result of a comparison is counted before the caller can act on it. So neither parallel
-//!   connections nor a client that hangs up get additional guesses.
-//! * No count is dropped before its window ends. When the table is full, new pairs share a fixed
+//! * A failure is counted before the caller can act on it. So neither parallel connections nor an
+//!   early disconnect gain extra guesses.
+//! * No counter is dropped before its window ends. When the table is full, new pairs share a fixed
 //!   number of counters.
-//! * While nobody is throttled, a right signature takes no lock and reads no clock.
+//! * While no pair is throttled, a correct signature takes no lock and reads no clock.
 //!
-//! Not here: signatures (crate `auth`). Signatures made with the cluster key are not throttled. Its
-//! 256 random bits cannot be guessed, and a stranger on a node's host could otherwise cut that node
-//! off.
+//! Signatures made with the cluster key are not throttled. Its 256 random bits cannot be guessed,
+//! and an attacker on a node's host could otherwise get that node locked out.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -49,7 +49,7 @@ pub struct ClientOrigin {
     pub is_console: bool,
 }
 
-/// The refusal of a pair that has sent too many wrong signatures.
+/// The error for a client address and access key that have sent too many wrong signatures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "too many wrong signatures for this access key came from your address; check the secret and \
@@ -63,7 +63,7 @@ pub struct Throttled {
 /// The counts of recent wrong signatures.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    /// Has a random key, so nobody can choose a pair that shares the counter of another.
+    /// Randomly keyed, so that an attacker cannot choose a pair that collides with a victim's.
     hasher: RandomState,
     /// Whether any counter is at the limit.
     is_active: AtomicBool,
@@ -103,7 +103,7 @@ struct ThrottleWindow {
 }
 
 impl Throttle {
-    /// Begins to authenticate a request. Refuses a throttled pair before any work is done for it.
+    /// Starts authenticating a request. Rejects a throttled pair before any work is done for it.
     pub fn begin<'a>(
         &'a self,
         sender: ClientOrigin,
@@ -126,9 +126,9 @@ impl Throttle {
 }
 
 impl AuthAttempt<'_> {
-    /// Records the result of a comparison, and returns it unless the pair is throttled by now. Call
-    /// it before the next `await`. If the signature is compared again with a newer key and is
-    /// right, the earlier failure is taken back.
+    /// Records the result of a signature check, and returns it unless the pair is now throttled.
+    /// Call this before the next `await`. If a second check with a newer key succeeds, the earlier
+    /// failure is refunded.
     pub fn record<T, E>(&mut self, compared: Result<T, E>) -> Result<Result<T, E>, Throttled> {
         match (compared.is_ok(), self.counted) {
             (true, None) => self.check()?,
@@ -208,8 +208,8 @@ impl FailureCounters {
     }
 
     /// Counts a failure and returns its window. An unknown access key has no secret to protect, and
-    /// anybody can make up any number of them. So it is counted only if that takes nothing from the
-    /// known ones.
+    /// an attacker can invent any number of them. So it may use only half of the table, and never a
+    /// shared counter.
     fn count(
         &mut self,
         pair: u64,

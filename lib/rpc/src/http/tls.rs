@@ -1,24 +1,21 @@
-//! TLS for all listeners and for calls between hosts. The certificate files may be replaced while
-//! the server runs.
+//! TLS for all listeners and for calls between nodes, with certificate reloading.
 //!
-//! ```text
-//!   between hosts   certificate + key + the cluster's authority; TLS 1.3
-//!                   Both sides show a certificate, which is checked against that authority alone.
-//!                   The caller also checks the host's name.
-//!   S3, operators   certificate + key: whatever the operator's clients trust; TLS 1.2 and 1.3
-//! ```
+//! | port | protocol | certificates |
+//! | --- | --- | --- |
+//! | internal | mutual TLS 1.3 | from the cluster's CA; the caller also checks the host name |
+//! | S3, operators | TLS 1.2 or 1.3 | any server certificate that the operator's clients trust |
 //!
-//! The files are checked for changes every few seconds. New certificates apply from the next
-//! connection on; open connections keep the old ones. If the new files are unusable, that is
-//! reported once and the old certificates stay in use.
+//! Certificate files are checked for changes every five seconds. New certificates apply to new
+//! connections only. If the new files are unusable, the error is logged once and the old
+//! certificates stay in use.
 //!
 //! Invariants:
-//! * A handshake ends within its deadline.
-//! * No certificate is accepted without a check.
-//! * On an internal port, a client without a certificate never reaches a call. It can only ask to
-//!   join.
+//! * Every handshake has a deadline.
+//! * No certificate is accepted without verification.
+//! * On an internal port, a client without a certificate can only ask to join the cluster.
 //!
-//! Not here: making certificates (node), the signatures made with the cluster key (`auth`).
+//! `node` issues the cluster's certificates. Calls are also signed with the cluster key (see
+//! `auth`).
 
 use std::io;
 use std::net::IpAddr;
@@ -60,21 +57,21 @@ const NODE_ALPN: &[u8] = b"ferrozone-node";
 /// The paths of the certificate and the key of a public port, in PEM format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This node's certificate, followed by the intermediate ones up to its authority.
+    /// The server's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// The private key of that certificate.
     pub key: PathBuf,
 }
 
-/// The certificates that a cluster has made for one of its nodes, all in PEM.
+/// The certificates that the cluster's CA has issued for one node, all in PEM format.
 pub struct ClusterCertificates {
     /// The node's certificate.
     pub certificate: String,
     /// The private key of that certificate.
     pub key: String,
-    /// The authority that has signed it.
+    /// The certificate of the issuing CA.
     pub authority: String,
-    /// A second authority whose nodes are accepted, while one replaces the other.
+    /// A second trusted CA, during a CA rotation.
     pub other_authority: Option<String>,
 }
 
@@ -102,9 +99,9 @@ pub enum TlsError {
     /// A file cannot be read, or does not hold what it should.
     #[error("cannot read {}", .path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the certificate or key file.
         path: PathBuf,
-        /// The cause.
+        /// The I/O or PEM parsing error.
         #[source]
         source: rustls::pki_types::pem::Error,
     },
@@ -116,16 +113,16 @@ pub enum TlsError {
     Unusable {
         /// The certificate's file.
         path: PathBuf,
-        /// The cause.
+        /// The error from rustls.
         #[source]
         source: rustls::Error,
     },
-    /// The file of the authority holds no usable certificate.
+    /// The CA certificate is unusable.
     #[error("the CA certificate in {} cannot be used: {reason}", .path.display())]
     NoAuthority {
-        /// The file.
+        /// Where the CA certificate was read from.
         path: PathBuf,
-        /// The cause.
+        /// Why rustls rejected it.
         reason: String,
     },
 }
@@ -177,8 +174,8 @@ impl Tls {
         }))
     }
 
-    /// Takes the certificates that a cluster has made itself. The authority is sent along, so that
-    /// clients can pin it.
+    /// Uses certificates that the cluster has issued. The chain includes the CA certificate, so
+    /// that clients can pin it.
     ///
     /// An internal port passes clients without a certificate to [`Self::admit_guests`]. Any other
     /// port also accepts plain HTTP from loopback.
@@ -200,19 +197,19 @@ impl Tls {
         Ok(())
     }
 
-    /// Sets who serves clients without a certificate. Until then they are dropped. Only the first
-    /// call counts.
+    /// Sets the handler for clients without a certificate, which are dropped until then. Later
+    /// calls have no effect.
     pub fn admit_guests(&self, handler: GuestHandler) {
         self.guests.get_or_init(|| handler);
     }
 
-    /// Returns `Some` once a client has introduced itself as a node of any cluster, with its address if
-    /// that is known. This precedes authentication, so anyone can claim it.
+    /// Returns `Some` once a client has introduced itself as a node of any cluster, with its
+    /// address if that is known. This precedes authentication, so anyone can claim it.
     pub fn calling_node(&self) -> Option<Option<IpAddr>> {
         self.calling_node.get().copied()
     }
 
-    /// Returns whether clients on loopback may do without TLS.
+    /// Returns whether loopback clients may use plain HTTP.
     pub fn is_optional_on_loopback(&self) -> bool {
         self.files.is_none() && self.current.read().client.is_none()
     }
@@ -249,13 +246,13 @@ impl Tls {
         }
     }
 
-    /// Returns the certificates that are in use and must not expire. They differ from the files while
-    /// these are unusable.
+    /// Returns the certificates in use, for expiry checks. They differ from the files while those
+    /// are unusable.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.current.read().certificates.clone()
     }
 
-    /// Makes the TLS handshake with a client.
+    /// Performs the server side of the TLS handshake. Fails after `HANDSHAKE_DEADLINE`.
     pub async fn accept(&self, stream: Connection) -> io::Result<MaybeTlsStream> {
         if self.is_optional_on_loopback() && is_plain_on_loopback(&stream).await? {
             return Ok(MaybeTlsStream::Plain(stream));
@@ -381,7 +378,7 @@ fn configure(
     let unusable = |source| TlsError::Unusable { path: path.clone(), source };
     let provider = Arc::new(crypto::ring::default_provider());
 
-    // Without an authority, clients need no certificate.
+    // Without a CA, clients need no certificate.
     let Some((authority, authorities)) = authorities else {
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -438,7 +435,7 @@ pub enum MaybeTlsStream {
     Secure(Box<TlsStream<BatchedReads<Connection>>>),
 }
 
-/// What a TLS handshake has agreed on, by the names of OpenSSL.
+/// The negotiated protocol version and cipher suite, named as in OpenSSL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TlsSession {
     /// Such as `TLSv1.2`.
@@ -448,7 +445,7 @@ pub struct TlsSession {
 }
 
 impl MaybeTlsStream {
-    /// Returns what the handshake has agreed on. None without TLS.
+    /// Returns the negotiated parameters, or `None` without TLS.
     pub fn session(&self) -> Option<TlsSession> {
         let Self::Secure(stream) = self else { return None };
         let (_, connection) = stream.get_ref();

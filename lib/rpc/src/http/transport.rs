@@ -1,16 +1,14 @@
-//! The calling side of a call: pools connections and limits their number, signs calls, checks
-//! answers and classifies failures.
+//! The client side of a call: pools connections, limits concurrency, signs requests, verifies
+//! responses and classifies failures.
 //!
-//! Each [`Traffic`] class has its own connections. TCP sizes its windows per connection and direction
-//! by past use, and shrinks them during a pause. In a shared pool, a block would often get a
-//! connection that has carried only short calls or data in the other direction, and would need many
-//! round trips to open its window. At 20 ms per round trip, that cost a third of a download's rate.
+//! Each [`Traffic`] class has its own pool. TCP sizes its windows per connection and direction from
+//! recent use, and shrinks them when idle. In a shared pool, a block would often get a connection
+//! that had carried only small calls or data in the other direction, and would need many round
+//! trips to open the window. With a 20 ms round trip, that cost a third of the download throughput.
 //!
 //! Invariants:
-//! * A reply without a valid signature is never accepted. The call then fails with `Unknown`.
-//! * A peer that does not answer delays only the calls to itself.
-//!
-//! Not here: what bodies hold (`rpc`, `upload`, `block_stream`), connections (`http-client`).
+//! * A reply without a valid signature is never accepted. The call fails with `Unknown`.
+//! * An unresponsive peer delays only the calls to that peer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -50,32 +48,32 @@ use crate::health::PROBES_MAX;
 /// Maximum number of calls from this process to one peer that wait for the head of a response.
 /// Further calls queue.
 const CALLS_PER_PEER_MAX: usize = 512;
-/// Maximum number of idle connections kept per peer for [`Traffic::Calls`]. Each one takes a place at
+/// Maximum number of idle connections per peer for [`Traffic::Calls`]. Each one occupies a slot at
 /// the peer's listener, which all processes share.
 const IDLE_PER_PEER_MAX: usize = 64;
 /// The same for each direction of bulk transfers, whose concurrency is limited by their memory.
 const IDLE_BULK_PER_PEER_MAX: usize = 16;
-/// How long sent data may stay unacknowledged, and a connection silent before it is probed. Without
-/// this, a connection to a dead host would wait forever. It also ends a connection whose receiver
-/// does not read, so it must be as long as a block may wait for a busy disk.
+/// TCP's timeout for unacknowledged data, and the idle time before keepalive probes. Without it, a
+/// connection to a dead host would hang forever. It also closes a connection whose receiver does
+/// not read, so it must cover the time that a block may wait for a busy disk.
 const TCP_TIMEOUT: Duration = WRITE_DEADLINE;
 /// Maximum number of peers remembered with their limits and clocks.
 const PEERS_MAX: usize = 4096;
 /// Minimum time between two log lines about the same peer's clock, in milliseconds.
 const WARN_INTERVAL_MS: u64 = 60_000;
-/// Maximum size of a refusal's text in bytes.
+/// Maximum size of a rejection's text in bytes.
 const REFUSAL_BYTES_MAX: usize = 1024;
 
 /// The settings of a [`Transport`].
 #[derive(Clone)]
 pub struct TransportConfig {
-    /// Proves the calls of this process and checks the responses.
+    /// Signs this process's requests and verifies the responses.
     pub key: ClusterKey,
     /// The name of this node, for the logs of others.
     pub node: String,
     /// The certificates of this node. None if the whole cluster runs on one host.
     pub tls: Option<Arc<Tls>>,
-    /// The clock.
+    /// The source of request timestamps, which must be within `CLOCK_SKEW_MS` of the peer's clock.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -127,7 +125,8 @@ impl Pools {
 pub struct Transport {
     pool_config: PoolConfig,
     pools: Mutex<Pools>,
-    /// Where it was made. Calls from a bulkhead use their connections there.
+    /// The runtime that created the transport. Calls from a bulkhead run there, because its threads
+    /// must not use sockets.
     spawner: Option<Spawner>,
     scheme: Scheme,
     key: ClusterKey,
@@ -138,7 +137,7 @@ pub struct Transport {
 
 struct TransportPeer {
     calls: Semaphore,
-    /// Probes are counted apart, because they are needed just when the calls use all their places.
+    /// Probes have their own limit, because they are needed most when calls have exhausted theirs.
     probes: Semaphore,
     clock_off: metrics::Gauge,
     warned_ms: Mutex<UnixMs>,
@@ -246,7 +245,8 @@ impl Transport {
     }
 
     fn pools(&self) -> MutexGuard<'_, Pools> {
-        // A node that was locked out by a rotation would read the calls on its old connections.
+        // Drop all connections after a key rotation. A node that it locked out could otherwise
+        // still read calls on its old connections.
         let (retired_keys, mut pools) = (self.key.retired_count(), self.pools.lock());
         if pools.retired_keys < retired_keys {
             *pools = Pools::new(&self.pool_config, retired_keys);
@@ -409,7 +409,7 @@ fn is_about_certificates(error: &rustls::Error) -> bool {
                 | Alert::CertificateExpired
                 | Alert::CertificateUnknown
                 | Alert::UnknownCA
-                // Signed by another authority of the same name.
+                // Signed by another CA with the same name.
                 | Alert::DecryptError
                 | Alert::AccessDenied
                 | Alert::CertificateRequired
@@ -426,8 +426,8 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
     let mut text = cause.to_string();
 
     if error.is_connect() && cause.downcast_ref::<io::Error>().is_some_and(is_process_error) {
-        // This process lacks files or memory and could not even connect. A writer must not blame
-        // the peer and exclude its replica.
+        // This process is out of file descriptors or memory. A writer must not blame the peer and
+        // exclude its replica.
         status = Status::NotReady;
     }
 
@@ -444,8 +444,7 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
     Failure::new(status, format!("no response from {peer}: {text}"))
 }
 
-/// Returns the failure for a status other than 200. The peer refused the call before it took
-/// effect.
+/// Converts an HTTP status other than 200, with which the peer rejected the call, to a failure.
 async fn refused(
     peer: &HostPort,
     status: StatusCode,

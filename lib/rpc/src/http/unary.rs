@@ -1,9 +1,7 @@
-//! Calls to OM, SCM, gateways and nodes. Request and answer are one MessagePack message each.
+//! Unary calls to OM, SCM, gateways and nodes: one MessagePack request and one response.
 //!
-//! A reply, a rejection and a failure of the service all have status 200 and a typed body. Any
-//! other status means that the call did not reach the service.
-//!
-//! Not here: blocks (`block_stream`), who leads (`crate::failover`).
+//! Every outcome from the service, including rejections and failures, has HTTP status 200 and a
+//! typed body. Any other status means that the call did not reach the service.
 
 use std::sync::Arc;
 
@@ -88,7 +86,7 @@ impl ScmStub {
         Self { transport, peer, path: SCM_PATH }
     }
 
-    /// Creates a stub for the leader, to which the replica at `peer` passes the calls on.
+    /// Creates a stub that reaches the leader through the relay at `peer`.
     pub fn through(transport: Arc<Transport>, peer: HostPort) -> Self {
         Self { transport, peer, path: SCM_RELAY_PATH }
     }
@@ -122,7 +120,7 @@ impl GatewayService for GatewayStub {
     }
 }
 
-/// Another node.
+/// A stub for the node service of another process.
 #[derive(Debug, Clone)]
 pub struct NodeStub {
     transport: Arc<Transport>,
@@ -300,8 +298,7 @@ where
     response.encode()
 }
 
-/// Decodes the outcome of a call. The call was made, so its outcome is `Unknown` if the bytes make
-/// no sense.
+/// Decodes the outcome of a call. The call was sent, so an undecodable response means `Unknown`.
 pub(crate) fn decode_outcome<T>(peer: &HostPort, bytes: &[u8]) -> Result<T, CallError>
 where
     RpcResponse<T>: Message,

@@ -1,4 +1,4 @@
-//! Uploads of streams to a service: long blocks to a datanode, snapshots to a Raft peer.
+//! Streams data to a service: large blocks to a datanode, and snapshots to a Raft peer.
 //!
 //! ```text
 //!   caller                            service
@@ -6,17 +6,16 @@
 //!                         <-----      receipt
 //! ```
 //!
-//! The response begins before the body has ended, because HTTP/1.1 can send in both directions at
-//! once. A service that fails half way sends its receipt at once. Then it reads on until the caller
-//! has seen the receipt and ended the body. If the service closed the connection with unread bytes,
-//! the connection would be reset and the receipt could be lost.
+//! A *run* is a frame of data (see `frame`), and the *receipt* is the signed outcome. A service
+//! that fails midway, for example on a full disk, sends it immediately, while the request body is
+//! still arriving. It cannot simply close the connection then: closing a socket with unread data
+//! resets it, and the caller could lose the receipt. So the service discards input until the caller
+//! has seen the receipt and ended the body.
 //!
 //! Invariants:
-//! * The service checks every chunk against its CRC when it arrives.
-//! * If the source of a stream fails, the connection breaks. The service then sees no end frame and
+//! * The service verifies each chunk's CRC on arrival.
+//! * If the source of a stream fails, the connection is aborted. The service sees no end frame and
 //!   keeps nothing.
-//!
-//! Not here: what is streamed (`block_stream`, the crate `peers`).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,8 +51,8 @@ use crate::service::{CallError, ChunkStream};
 /// Maximum number of pieces of a body between its source and the connection. This is enough to keep
 /// both busy.
 const PIECES_MAX: usize = 4;
-/// Maximum number of bytes to read after a stream was refused. Buffers of both kernels and of this
-/// program may hold that much.
+/// Maximum number of bytes to discard after a stream was rejected. The buffers of both kernels and
+/// of the sender may hold this much.
 const DRAIN_BYTES_MAX: usize = 64 << 20;
 
 /// The frames of a request. The service reads its stream from them, and what it leaves is drained
@@ -63,7 +62,7 @@ pub(crate) type SharedFrames = Arc<Mutex<FrameReader<BodyDataStream>>>;
 /// Where a stream is sent.
 #[derive(Debug, Clone, Copy)]
 pub struct UploadTarget<'a> {
-    /// The peer.
+    /// The address of the receiving node's internal port.
     pub peer: &'a HostPort,
     /// The HTTP method, PUT or POST, as in [`ROUTES`](super::ROUTES).
     pub method: &'a Method,
@@ -77,11 +76,11 @@ pub struct UploadTarget<'a> {
 }
 
 impl Transport {
-    /// Streams `body` to a service and returns the receipt. `head` is the message before the runs,
+    /// Streams `body` to a service and returns the receipt. `head` is the message before the data,
     /// at most 16 KiB.
     ///
-    /// Dropping the future breaks the stream off. Each run that is taken from `body` shows that data
-    /// is moving.
+    /// Dropping the future aborts the stream. `body` is polled only as fast as the connection
+    /// accepts data, so the caller can use that to observe progress.
     pub async fn upload<R>(
         &self,
         target: UploadTarget<'_>,
@@ -95,7 +94,7 @@ impl Transport {
         only_failure(decode_outcome(target.peer, &message))
     }
 
-    /// Returns the bytes of the receipt's answer.
+    /// Returns the encoded outcome from the receipt.
     async fn stream(
         &self,
         target: UploadTarget<'_>,
@@ -166,7 +165,8 @@ impl Transport {
 }
 
 impl RpcExchange {
-    /// Authenticates a stream and reads its head. `Err` holds the response to a refused stream.
+    /// Authenticates a stream and reads its head. `Err` holds the response to send if it is
+    /// rejected.
     pub async fn receive_stream(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
@@ -202,7 +202,7 @@ impl IncomingUpload {
     {
         let Self { exchange, frames } = self;
         let frames = Arc::new(Mutex::new(frames));
-        // This needs its own task. When the connection breaks, the response is dropped at once, but
+        // Use a separate task. If the connection breaks, the response is dropped immediately, but
         // the service must still see its stream fail.
         let work = task::spawn(work(Box::pin(body(frames.clone()))));
         let responder = UploadResponder {
@@ -294,7 +294,7 @@ where
 /// A piece of a body that is being sent.
 pub(super) type BodyPiece = Result<Bytes, http_client::BoxError>;
 
-/// Sends the runs of a stream to the connection. If the source fails, the body breaks off.
+/// Sends the runs of a stream to the connection. If the source fails, the body is aborted.
 async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<BodyPiece>) -> Result<(), Failure> {
     let mut total = 0;
     while let Some(run) = source.next().await {

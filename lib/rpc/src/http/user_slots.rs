@@ -1,13 +1,10 @@
-//! Limits the authenticated connections of the operators' port and of the console's, so that no
-//! user can take them all.
+//! Limits authenticated connections on the operators' port and the console, so that one user cannot
+//! take them all.
 //!
-//! A connection that leaves the pending list takes a user slot in the name of its user. When there
-//! are too many, the user with the most user slots loses the connection whose last request is the
-//! oldest. It does not matter why a connection is held: it may be idle, send its body slowly, or
-//! not read its answer.
-//!
-//! Not here: how users and their accounts are compared (see `holder`), unauthenticated connections
-//! (see `pending`), the S3 port (gateway).
+//! Once a connection is authenticated, it leaves the pending list (see `pending`) and is charged to
+//! its user. When there are too many, `principal` picks the account with the most connections, and
+//! then a user in it. That user loses their least recently used connection. This one rule covers
+//! idle connections, slow uploads, and clients that never read their responses.
 
 use std::sync::{Arc, Weak};
 
@@ -64,7 +61,7 @@ impl UserSlot {
         }
     }
 
-    /// Resolves when the connection must be closed to make room.
+    /// Resolves when the connection is evicted and must be closed.
     pub(super) async fn lost(&self) {
         self.lost.notified().await;
     }

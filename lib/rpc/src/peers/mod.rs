@@ -1,24 +1,22 @@
-//! Raft peers over HTTP: carries batches of messages and snapshots between replicas of a group.
+//! Raft's transport: carries message batches and snapshots between the replicas of a group.
 //!
 //! ```text
 //!   send --> a queue --stream: POST /raft/v1/{group}/messages--> peer_router --> driver
 //!   send_snapshot ----stream: POST /raft/v1/{group}/snapshot---> peer_router --> driver
 //! ```
 //!
-//! Each member has two queues and two streams, one for entries and one for all other messages. A
-//! snapshot is a request of its own. So nothing long ever delays a heartbeat.
+//! A heartbeat that waits behind megabytes of log entries can trigger an election. So each member
+//! has two *lanes*, each with its own queue and stream: one for entries and one for all other
+//! messages. A snapshot uses a separate request.
 //!
-//! Messages may be lost. What does not fit its queue, or is under way when a stream ends, is dropped,
-//! and raft sends again what still matters.
+//! Delivery is best effort. Messages are dropped if their queue is full or their stream fails, and
+//! Raft resends what it still needs.
 //!
 //! Invariants:
 //! * `send` never blocks and never waits for the network.
-//! * An unreachable member costs its queues and one attempt for each at a time.
-//! * No byte of a call is read before its signature is checked.
-//! * A snapshot is never held in memory as a whole.
-//!
-//! Not here: what messages say (see `consensus`), how a connection is authenticated (see
-//! `crate::http`).
+//! * An unreachable member costs only its queues and one connection attempt per queue at a time.
+//! * No byte of a call is used before its signature is verified.
+//! * A snapshot is never held in memory in full.
 
 mod metrics;
 mod router;
@@ -27,5 +25,5 @@ mod sender;
 pub use router::peer_router;
 pub use sender::HttpPeers;
 
-/// The maximum bytes of one batch: several commands of 1 MiB with room for their entries' heads.
+/// The maximum size of a batch in bytes: several 1 MiB commands plus their entry headers.
 const BATCH_BYTES_MAX: usize = 16 << 20;

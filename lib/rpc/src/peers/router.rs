@@ -1,6 +1,4 @@
-//! The receiving side: passes each batch and each snapshot to its group.
-//!
-//! Not here: the sending side (`sender`).
+//! The receiving side: delivers each batch and snapshot to its Raft group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +17,7 @@ use wire::status::{Failure, Status};
 use crate::http::{PEER_MESSAGES_PATH, PEER_SNAPSHOT_PATH, RpcExchange, Verifier};
 use crate::peers::BATCH_BYTES_MAX;
 
-/// The maximum number of snapshots that are received at once, over all groups. Each fills a disk.
+/// The maximum number of concurrent incoming snapshots, over all groups. Each writes a state file.
 const SNAPSHOTS_MAX: usize = 2;
 
 #[derive(Clone)]
@@ -52,7 +50,7 @@ async fn receive_messages(
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    // The stream has no rights of its own. The group checks the sender and the receiver of each batch.
+    // The stream itself grants no permissions. The group checks each batch's sender and receiver.
     let group = state.group(&group);
     let deliver = move |batch| {
         let group = group.clone();

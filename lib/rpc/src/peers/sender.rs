@@ -1,6 +1,4 @@
 //! The sending side: one queue and one stream for each group, member and lane.
-//!
-//! Not here: the receiving side (`router`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,19 +28,19 @@ use crate::service::ChunkStream;
 
 /// The maximum number of batches in a queue: a hundred seconds of heartbeats.
 const QUEUE_BATCHES_MAX: usize = 1024;
-/// The maximum bytes in a queue. It is more than a leader sends to a member before it hears of them.
+/// The maximum bytes in a queue. This exceeds what a leader sends to a member without an
+/// acknowledgement.
 const QUEUE_BYTES_MAX: usize = 48 << 20;
 /// The maximum number of queues in one process. Five members of two groups need sixteen.
 const QUEUES_MAX: usize = 128;
 /// The pause after the first failure. It doubles with each further one.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-/// The longest pause. A member that comes back must hear from its leader before it calls an
-/// election.
+/// The longest pause. A member that restarts must hear from its leader before its election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(300);
 /// Shorter outages are not logged. A new member is added to its group before its replica starts.
 const OUTAGE_LOGGED_AFTER: Duration = Duration::from_secs(3);
-/// The time that a member has to install a snapshot after its last byte. The group gives up much
-/// sooner, unless the member reports progress.
+/// How long a member may take to install a snapshot after its last byte. The group times out much
+/// sooner unless the member reports progress.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Sends to the members of this process's groups, over HTTP.
@@ -238,7 +236,7 @@ struct Outage {
     is_logged: bool,
 }
 
-/// Returns the pauses after failures in a row.
+/// Returns the backoff for consecutive failures.
 fn backoff() -> ExponentialBackoff {
     let doubling =
         ExponentialBuilder::new().with_min_delay(BACKOFF_MIN).with_max_delay(BACKOFF_MAX);

@@ -1,10 +1,20 @@
 //! Calls to an OM group other than group 0, with a circuit breaker.
 //!
-//! Requests that wait hold connections and memory that the buckets of other groups need. So while a
-//! group is *down*, only a few calls wait for it. It is down if it has no leader, or if its leader
-//! cannot reach group 0 or its own disk. A sole voter whose disk hangs is down only for writes.
-//! A group that is only slow is not down. Nor does one go down while group 0 is
-//! silent too, because no other bucket could use what the calls hold.
+//! A waiting request holds a connection and memory in the gateway. If one group is unavailable, its
+//! requests would accumulate until the buckets of healthy groups could not be served either.
+//!
+//! So a call that has waited for a second triggers a probe of the group. The group is *down* if it
+//! has no leader, or if its leader cannot reach group 0 or its own disk. While it is down, most
+//! calls fail immediately, with two exceptions:
+//!
+//! * Up to 64 commits of uploads keep waiting, because their clients would have to upload the data
+//!   again.
+//! * Up to 64 other calls that serve client requests wait during the first 10 s, to ride out a long
+//!   election.
+//!
+//! A group that is only slow is not down, and a sole voter with a hung disk is down only for
+//! writes. A group is also not marked down while group 0 is unresponsive, because no other bucket
+//! could use the freed resources.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -23,7 +33,7 @@ use wire::status::{Failure, Status};
 use crate::failover::{HEDGE_DELAY, OmClient};
 use crate::service::{CallError, OmService, call_om};
 
-/// A call that has waited this long has the group probed.
+/// How long a call waits before it triggers a probe of the group.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
 /// A group is down if it answers no probe in this time. An election takes one to two seconds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,10 +41,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// and their clients would have to send the bodies again.
 const WAITING_COMMITS_MAX: usize = 64;
 
-/// Maximum number of the other calls of requests that wait for it.
+/// Maximum number of other calls that wait for a group that is down.
 const WAITING_CALLS_MAX: usize = 64;
-/// How long after the failed probe these wait. So a long election or a pause of the network fails no
-/// request of a moderate load.
+/// How long those other calls may wait after the group is marked down. Under moderate load, a long
+/// election or a brief network outage then fails no request.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// Whether a call may wait for a group that is down.
@@ -136,7 +146,8 @@ impl GroupLink {
         }
     }
 
-    /// Returns the places of such calls while the group is down, unless they may not wait any more.
+    /// Returns the semaphore that limits such calls while the group is down, or `None` if they may
+    /// not wait.
     fn places(&self, waiting: Waiting) -> Option<&Semaphore> {
         match waiting {
             Waiting::Never => None,
@@ -148,7 +159,7 @@ impl GroupLink {
         }
     }
 
-    /// Resolves when a waiting call should be given up.
+    /// Resolves when a waiting call should be abandoned.
     async fn given_up<'a>(&'a self, waiting: Waiting, mut place: Option<SemaphorePermit<'a>>) {
         sleep(PROBE_DELAY).await;
         let mut down_since = self.down_since.subscribe();
@@ -195,7 +206,7 @@ impl OmService for GroupLink {
         let place = is_down.then(|| self.places(waiting)?.try_acquire().ok()).flatten();
         if is_down && needs_leader && place.is_none() {
             let is_loan = matches!(request, OmRequest::TakeLoan(_));
-            // A writer would repeat the call, and keep its blocks in memory meanwhile.
+            // A writer would retry after `Retry`, and keep its blocks in memory meanwhile.
             let status = if is_loan { Status::Refused } else { Status::Retry };
             return Err(self.failure(status, "no leader is responding"));
         }
@@ -206,7 +217,7 @@ impl OmService for GroupLink {
         tokio::select! {
             biased;
             outcome = self.client.handle(request) => match outcome {
-                // A remedy is about the datanodes, and not about this group.
+                // Such an error is about the datanodes, so do not prefix it with this group's ID.
                 Err(CallError::Failed(it)) if it.needs_operator => Err(it.into()),
                 Err(CallError::Failed(it)) => Err(self.failure(it.status, &it.message)),
                 answer => {

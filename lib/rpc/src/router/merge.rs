@@ -1,13 +1,13 @@
-//! Combines the answers of several OM groups into one about the whole store.
+//! Merges the responses of several OM groups into one for the whole store.
 
 use wire::cluster::upgrade::FeatureLevel;
 use wire::om::operator::{ClockReport, DamagedRows, LifecycleStatus, OmOverview};
 use wire::om::{ClaimedTarget, OmReply, TargetInfo};
 use wire::storage::reconcile::{OrphanHold, ReconciliationPass, ReconciliationStatus};
 
-/// An answer to which each group contributes.
+/// A response to which each OM group contributes.
 pub trait Merge {
-    /// Adds the answer of a later group.
+    /// Adds the response of a group with a higher ID.
     fn merge(&mut self, other: Self);
 }
 
@@ -24,7 +24,7 @@ impl Merge for OmReply {
             (Self::GetFeatureLevel(own), Self::GetFeatureLevel(other)) => own.merge(other),
             (Self::ConfirmRestore(own), Self::ConfirmRestore(other))
             | (Self::OpenStore(own), Self::OpenStore(other)) => *own |= other,
-            // The others only say that a change was made.
+            // The other replies only acknowledge a change.
             _ => {}
         }
     }
@@ -136,7 +136,7 @@ impl Merge for ReconciliationStatus {
             self.hold.into_iter().chain(other.hold).min_by_key(|it| *it != OrphanHold::Restore);
         self.doubt = self.doubt.take().or(other.doubt);
 
-        // The store has had a pass only if every group has.
+        // A reconciliation pass is complete only if every group has completed one.
         let passes = self.last_pass.take().zip(other.last_pass);
         self.last_pass = passes.map(|(own, other)| ReconciliationPass {
             ended_ms: own.ended_ms.min(other.ended_ms),

@@ -1,11 +1,17 @@
-//! Sends each call to the OM group that answers it, so that callers see one OM.
+//! Routes each call to the right OM group, so that callers see a single OM.
 //!
-//! Most calls name their group in an id. A call by a bucket's name goes to group 0, which answers it
-//! or names the group. A call about the whole store goes to all groups.
+//! A large cluster partitions its buckets over several Raft groups. Group 0 also has the accounts
+//! and the directory of all buckets. [`OmRequest::route`] distinguishes three kinds of calls:
 //!
-//! Invariant: an answer about the whole store has the parts of all groups, or the call fails.
+//! * Most calls contain an ID that encodes their group, and go directly to it.
+//! * A call by bucket name goes to group 0, which answers it or redirects it to the bucket's group.
+//! * A call about the whole store goes to all groups, and `merge` combines the responses.
 //!
-//! Not here: the table of routes ([`OmRequest::route`]), finding a group's leader (`failover`).
+//! Invariant: a merged response includes every group, or the call fails. Two calls are exceptions:
+//! a bucket listing marks the buckets of an unavailable group, and a gateway's claim of event and
+//! replication targets reuses that group's previous response.
+//!
+//! `link` isolates the failure of one group, and `crate::failover` finds each group's leader.
 
 mod link;
 mod merge;
@@ -33,7 +39,8 @@ use crate::batch::CallBatcher;
 use crate::failover::OmClient;
 use crate::service::{CallError, OmService, call_om, wrong_reply};
 
-/// How long the claim of targets waits for a further group. The claims in the others would expire.
+/// How long `ClaimTargets` waits for a group other than group 0. With a longer wait, the claims in
+/// the other groups would expire.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Makes the client of a group other than group 0. It learns its peers from the router.
@@ -49,7 +56,7 @@ pub struct OmRouter {
     links: RwLock<BTreeMap<OmGroupId, Arc<GroupLink>>>,
     known: RwLock<Vec<OmGroupInfo>>,
     data_keys: Arc<CallBatcher>,
-    /// The last answer of each further group to a claim of targets.
+    /// The last response to `ClaimTargets` from each group other than group 0.
     claims: RwLock<BTreeMap<OmGroupId, Vec<ClaimedTarget>>>,
 }
 
@@ -110,7 +117,7 @@ impl OmRouter {
         self.links.write().entry(id).or_insert_with(link).clone()
     }
 
-    /// Returns the further groups that were founded at the last refresh.
+    /// Returns the groups other than group 0 that were founded as of the last refresh.
     fn further_groups(&self) -> Vec<OmGroupId> {
         let known = self.known.read();
         known
@@ -181,8 +188,8 @@ impl OmRouter {
         }
     }
 
-    /// Claims targets in each group. If one does not answer, its last answer counts, so that an
-    /// election aborts no delivery.
+    /// Claims delivery targets in each group. If one does not respond, its previous response is
+    /// used, so that an election does not abort deliveries.
     async fn claim(&self, call: ClaimTargets) -> Result<Vec<ClaimedTarget>, CallError> {
         let call = &call;
         let further = self.further_groups().into_iter().map(|id| async move {
@@ -212,7 +219,7 @@ impl OmRouter {
         for (id, outcome) in self.send_each(requests).await {
             let found = match outcome {
                 Ok(OmReply::ListNamespaceBuckets(found)) => found,
-                // The caller asks about this very bucket.
+                // Fail if the caller asked for exactly this bucket.
                 Err(error) if call.max == 1 && buckets[0].name.just_before() == call.after => {
                     return Err(error);
                 }
@@ -229,7 +236,7 @@ impl OmRouter {
         Ok(buckets)
     }
 
-    /// Deletes a target in group 0, unless another group uses it. That group then says why not.
+    /// Deletes a target in group 0. If another group still uses it, returns that group's rejection.
     async fn delete_target(&self, call: ChangeTarget) -> Result<OmReply, CallError> {
         for (id, targets) in self.ask_all(ListTargets {}).await?.into_iter().skip(1) {
             if targets?.iter().any(|it| it.name == call.name && !it.subscriptions.is_empty()) {

@@ -1,4 +1,7 @@
-//! The writes of one apply batch, which become visible together.
+//! Write batches: the writes of consecutive log entries, which become visible atomically.
+//!
+//! A batch appends to the shared memtable and updates the state hash with each write. Committing it
+//! only advances the number of writes that new views can see. Rolling back truncates the memtable.
 
 use std::sync::Arc;
 
@@ -22,7 +25,7 @@ const BULK_MEMORY_BYTES: usize = 4 << 20;
 pub struct WriteBatch<'s> {
     store: &'s RowStore,
     layers: Arc<Layers>,
-    /// The numbers in the memtable of its first write, and of the current entry's.
+    /// The memtable sequence numbers of the first write of the batch, and of the current log entry.
     batch_start: usize,
     entry_start: usize,
     /// The state hash with this batch's writes, and before those of the current entry.
@@ -56,7 +59,7 @@ impl<'s> WriteBatch<'s> {
         self
     }
 
-    /// Makes the batch treat a row with a corrupt key as missing. A recovery must not fail for it.
+    /// Treats a row with a corrupt key as missing, so that a recovery does not fail because of it.
     pub(crate) fn ignore_corrupt_keys(&mut self) {
         self.checks_missing = false;
     }
@@ -87,9 +90,9 @@ impl<'s> WriteBatch<'s> {
 
     /// Deletes a row even if it is corrupt. Returns whether there was one.
     ///
-    /// What a corrupt row added to the state hash is unknown, so the hash is computed anew from all
-    /// readable rows. That takes about a second per million rows, so use this only for repairs that
-    /// an operator asks for.
+    /// A corrupt row's contribution to the state hash is unknown, so the hash is recomputed from
+    /// all readable rows. That takes about a second per million rows, so use this only for repairs
+    /// that an operator requests.
     ///
     /// # Errors
     /// If the file fails.
@@ -104,7 +107,7 @@ impl<'s> WriteBatch<'s> {
         Ok(true)
     }
 
-    /// Starts an entry. The writes from here on can be rolled back together.
+    /// Starts a log entry, whose writes can be rolled back together.
     pub fn begin_entry(&mut self) {
         self.entry_start = self.write_count();
         self.entry_start_hash = self.state_hash;
@@ -193,9 +196,9 @@ impl<'s> WriteBatch<'s> {
 
     /// Fails if a row that was not found exists under a corrupt key.
     ///
-    /// A reader fails next to any corrupt row. Here that would refuse every new row
-    /// after it forever, in tables whose keys ascend. So a corrupt row counts only if its value
-    /// fits its checksum under the key that was looked for.
+    /// In a view, a lookup that misses next to a corrupt row always fails. A batch cannot be that
+    /// strict: in a table with ascending keys, a corrupt last row would block all future inserts.
+    /// So here a corrupt row counts only if its checksum matches under the requested key.
     fn check_missing(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
         let mut corrupt = self.layers.adjacent_corrupt(table, row_key, ALL_WRITES)?;
         corrupt.extend(self.layers.recorded_corrupt(table, row_key, ALL_WRITES)?);

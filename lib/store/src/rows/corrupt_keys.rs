@@ -1,12 +1,15 @@
 //! Finds the corrupt rows that may have been written under a given key.
 //!
-//! Corruption can change a row's key, so that a lookup of the original key finds nothing. The row
-//! keeps its position, so the original key lies between the nearest intact rows on either side.
-//! This range is the corrupt row's *key range*.
+//! Suppose that a table holds the keys `b`, `d` and `k`, and bit rot turns `d` into `t`. A lookup
+//! of `d` finds nothing and never reaches a checksum, so it would report that the row does not
+//! exist. But the row has kept its position in the B-tree, so its original key must lie between the
+//! nearest intact rows, `b` and `k`. This interval is the corrupt row's *key range*. A lookup that
+//! misses therefore checks whether its neighbors are corrupt.
 //!
-//! A new row in a key range could separate the corrupt row from its original key. So a flush
-//! records the key range in the table `consensus`, in the same transaction. The record is local to this
-//! replica. It includes a copy of the row, because a search of the tree may not find a corrupt key.
+//! An insert can hide this evidence: once `e` is inserted before the corrupt row, both neighbors of
+//! `d` are intact. So a flush that inserts next to a corrupt row records its key range in the
+//! `consensus` table, in the same transaction. The record is local to this replica. It includes a
+//! copy of the row, because a tree search may not find a corrupt key.
 
 use std::ops::Bound;
 
@@ -39,7 +42,6 @@ impl KeyRange {
     }
 }
 
-/// What is recorded about a corrupt row.
 #[derive(Serialize, Deserialize)]
 struct KeyRangeRecord {
     range: KeyRange,
@@ -56,9 +58,9 @@ pub(super) fn adjacent(
     Ok(adjacent_with_range(opened, table, row_key)?.0)
 }
 
-/// Returns the corrupt rows whose recorded key ranges contain a key, with their stored bytes. `records`
-/// is the table `consensus`. A record that is corrupt itself is skipped, because nothing could
-/// remove it.
+/// Returns the corrupt rows whose recorded key ranges contain a key, with their stored bytes.
+/// `records` is the `consensus` table. Corrupt records are skipped, because nothing could remove
+/// them.
 pub(super) fn recorded(
     records: &impl ReadableTable<&'static [u8], &'static [u8]>,
     table: Table,
@@ -84,8 +86,8 @@ pub(super) fn written_as(corrupt: Vec<Row>, table: Table, row_key: &[u8]) -> Opt
     corrupt.into_iter().find(fits).map(|(corrupt_key, _)| corrupt_key)
 }
 
-/// Records the key ranges of the corrupt rows next to a new row. A row's first record is kept, because
-/// later key ranges may no longer contain its original key.
+/// Records the key ranges of the corrupt rows next to a new row. A row's first record is kept,
+/// because later key ranges may no longer contain its original key.
 pub(super) fn record(
     txn: &WriteTransaction,
     opened: &impl ReadableTable<&'static [u8], &'static [u8]>,
@@ -119,8 +121,8 @@ fn record_key(table: Table, corrupt_key: &[u8]) -> Vec<u8> {
     [b"gap\0", table.name.as_bytes(), b"\0", corrupt_key].concat()
 }
 
-/// Returns the corrupt rows directly before and after a key, and the key range that they lie in. A row
-/// with the key itself is ignored.
+/// Returns the corrupt rows directly before and after a key, and the key range that they lie in. A
+/// row with the key itself is ignored.
 fn adjacent_with_range(
     opened: &impl ReadableTable<&'static [u8], &'static [u8]>,
     table: Table,

@@ -1,4 +1,7 @@
-//! Reads the memtable and the redb commit below it as one set of rows.
+//! Merges the memtable and the redb commit below it into one set of rows.
+//!
+//! A memtable write hides the stored row with the same key. Rows from redb are verified against
+//! their checksums as they are read.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -17,7 +20,7 @@ use crate::table::{CRC_SIZE, Table, unseal_row};
 type OpenTable = redb::ReadOnlyTable<&'static [u8], &'static [u8]>;
 type StoredBytes = AccessGuard<'static, &'static [u8]>;
 
-/// The value of a row, or its key, without a copy.
+/// A row's key or value, borrowed from the memtable or from redb without copying.
 pub struct RowBytes(Source);
 
 enum Source {
@@ -37,7 +40,6 @@ impl Deref for RowBytes {
     }
 }
 
-/// The outcome of looking for a row.
 pub(super) enum Lookup {
     Found(RowBytes),
     /// The memtable has its deletion.
@@ -91,7 +93,8 @@ impl Layers {
         }
     }
 
-    /// Returns the rows of `[from, to)`. A corrupt row is an error item, and the rows after it follow.
+    /// Returns the rows of `[from, to)`. A corrupt row is an error item, and the rows after it
+    /// follow.
     pub(super) fn scan<'s>(
         &'s self,
         table: Table,
@@ -179,7 +182,6 @@ pub(super) fn is_intact(table: Table, row_key: &[u8], stored: &[u8]) -> bool {
     unseal_row(table.name, row_key, stored).is_some()
 }
 
-/// A row in redb.
 struct StoredRow {
     row_key: StoredBytes,
     stored: StoredBytes,
@@ -235,7 +237,7 @@ impl MergedRows<'_> {
         Ok(None)
     }
 
-    /// Returns where a stored row lies in the direction of the scan, relative to the next write.
+    /// Compares a stored row with the next memtable write, in the direction of the scan.
     fn order(&self, stored: &StoredRow) -> Ordering {
         let Some((written, _)) = &self.next_written else { return Ordering::Less };
         match self.direction {
@@ -244,8 +246,9 @@ impl MergedRows<'_> {
         }
     }
 
-    /// Returns whether the first intact row after the corrupt `next_stored` precedes the next write.
-    /// The corrupt key proves nothing, and that row must not be skipped.
+    /// Returns whether the first intact row after the corrupt `next_stored` precedes the next
+    /// memtable write. The corrupt key cannot be trusted for ordering, and must not cause that row
+    /// to be skipped.
     fn hides_earlier_row(&mut self) -> Result<bool, StoreError> {
         while !self.following.iter().any(|row| row.is_intact) {
             let Some(row) = self.take_stored()? else { return Ok(false) };

@@ -1,7 +1,19 @@
-//! The writes that redb does not have yet.
+//! The in-memory buffer of writes that have not been flushed to redb. `rows` explains its purpose.
 //!
-//! Writes are numbered in the order in which they were made, and none is overwritten. So a reader
-//! that ignores all writes from some number on has a consistent view, while the writer continues.
+//! Readers need a stable view while the writer continues, and copying the buffer for each reader
+//! would be too slow. So the memtable is multi-versioned: writes get consecutive sequence numbers
+//! and are never overwritten. An index points to the latest write of each key, and each write
+//! points to the previous one of the same key.
+//!
+//! ```text
+//!  sequence   0         1         2          3
+//!  write      put a=1   put b=5   delete a   put b=6        index: a -> 2, b -> 3
+//!  previous   -         -         0          1
+//! ```
+//!
+//! A view is just a count of visible writes. With `visible = 2`, a lookup of `a` starts at write 2,
+//! follows the link to write 0, and returns 1. A rollback truncates the list and uses the same
+//! links to restore the index.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -27,7 +39,6 @@ pub(super) enum Change {
     Discard,
 }
 
-/// One write of one row.
 pub(super) struct Write {
     pub(super) table: usize,
     pub(super) row_key: Arc<[u8]>,
@@ -36,7 +47,6 @@ pub(super) struct Write {
     previous: Option<usize>,
 }
 
-/// The direction of a scan.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Direction {
     Ascending,
@@ -45,7 +55,7 @@ pub(super) enum Direction {
 
 /// A log of writes, with an index by table and row key.
 pub(super) struct Memtable {
-    /// The position of a write is its number.
+    /// Indexed by sequence number.
     writes: Vec<Write>,
     /// For each table, the number of the last write of each row.
     latest: Vec<BTreeMap<Arc<[u8]>, usize>>,

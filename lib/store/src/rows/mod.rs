@@ -1,9 +1,10 @@
-//! Rows: tables of byte keys and byte values over redb, with a checksum per row and a hash over all
-//! rows.
+//! Tables of byte keys and values on redb, with row checksums, a state hash and a memtable.
 //!
-//! A state machine reads through [`Rows`], writes through [`WriteBatch`], and never sees redb
-//! itself. The wrapper adds two things that redb lacks, a checksum of each row and a hash over all
-//! rows:
+//! A state machine reads through [`Rows`], writes through [`WriteBatch`], and never sees redb.
+//!
+//! # Row checksums
+//!
+//! redb does not verify the pages that it reads, so each stored value starts with a checksum:
 //!
 //! ```text
 //! stored value:  +-----------------------------+---------------+
@@ -12,30 +13,63 @@
 //! row:           table name | 0x00 | row key length, u32 LE | row key | value
 //! ```
 //!
-//! A row that does not fit its checksum is [`StoreError::Corrupt`]. The others stay readable.
-//! Damage to anything but rows never gets here (see `state`). The *state hash* is the sum mod 2^128
-//! of xxh3-128 over the same bytes of every row. It does not depend on the order of writes, so two
-//! hashes per write keep it up to date. Equal hashes on two replicas mean equal rows.
+//! A row that does not match its checksum is reported as [`StoreError::Corrupt`], and the other
+//! rows stay readable. Corruption outside of rows is caught in the layer below (see `state`).
+//!
+//! # The state hash
+//!
+//! Checksums cannot detect a row that is intact but wrong. If a nondeterministic command stores
+//! different values on two replicas, both pass their checksums, and clients see the data change at
+//! the next failover. Comparing the replicas by a full scan is too slow to do regularly.
+//!
+//! So the store maintains a *state hash*: the sum modulo 2^128 of the xxh3-128 hashes of all rows.
+//! Addition is commutative and reversible, so each write updates the sum with at most two row
+//! hashes:
+//!
+//! ```text
+//!  put a=1     hash = h(a,1)
+//!  put b=5     hash = h(a,1) + h(b,5)
+//!  put a=2     hash = h(a,1) + h(b,5) - h(a,1) + h(a,2)  =  h(a,2) + h(b,5)
+//!  delete b    hash = h(a,2)
+//! ```
+//!
+//! The result depends only on the current rows, and not on their history or the layout of the file.
+//! Replicas compare their hashes at the same log index, and both ends of a snapshot transfer
+//! recompute it. It detects bugs and corruption, but it is not a cryptographic hash.
 //!
 //! # The memtable
 //!
-//! A redb transaction copies a path of pages in each table that it changes, and then the table of
-//! tables. That costs several times as much as the rows of a PUT, and a client that waits for each
-//! reply would pay it every time. So a batch writes only to a *memtable*, as in an LSM tree, and
-//! readers see the memtable on top of redb's last commit. A *flush* moves the writes of many batches
-//! to redb in one transaction and starts an empty memtable. Views keep the memtable and the commit
-//! that they began with. A crash loses the memtable, and the replay of the log restores it.
+//! redb is a copy-on-write B-tree. Each transaction copies a path of pages in every table that it
+//! changes, and then the table of tables. That costs several times as much as the rows of a PUT,
+//! and a client that sends one request at a time would pay it for every request.
 //!
-//! Invariants:
-//! * A row is written or replaced only if what it replaces was readable. Otherwise the hash could
-//!   not be updated. [`WriteBatch::discard`] is the only way to remove a corrupt row. It computes
-//!   the hash anew.
-//! * [`WriteBatch::rollback_entry`] leaves rows and hash as they were at
+//! So a batch writes only to a *memtable* in memory, as in an LSM tree, and readers see the
+//! memtable on top of redb's last commit. A write passes through three stages:
+//!
+//! | stage | when | effect |
+//! | --- | --- | --- |
+//! | commit | after each batch of log entries | new views see the writes |
+//! | flush | when the memtable is full | one redb transaction, not synced, stores many batches |
+//! | checkpoint | when `consensus` requests it | a synced transaction makes all flushes durable |
+//!
+//! A flush starts a new, empty memtable. An existing view keeps the memtable and the redb commit
+//! that it started with, so it never changes.
+//!
+//! The first two stages need no sync, because the Raft log is already durable. Suppose that the
+//! last checkpoint was at log entry 100, a flush stored the entries up to 180, and the memtable
+//! holds those up to 200. After a crash, redb opens at the checkpoint, whose applied index is 100.
+//! Replaying entries 101 to 200 restores the rest, and applies no entry twice.
+//!
+//! # Invariants
+//!
+//! * A row is replaced or deleted only if its old value is readable, because its hash must be
+//!   subtracted. [`WriteBatch::discard`] is the only way to remove a corrupt row, and it recomputes
+//!   the hash.
+//! * [`WriteBatch::rollback_entry`] restores the rows and the hash to what they were at
 //!   [`WriteBatch::begin_entry`].
-//! * Every redb transaction includes all committed batches, and the progress after the last one. Only
-//!   the volatile transactions of [`RowStore::write_bulk`] hold a part of a batch.
-//!
-//! Not here: when a batch becomes durable (see `state`), what the rows mean (the state machine).
+//! * Every redb transaction contains all committed batches, together with the applied index and
+//!   state hash after the last one. Only the unsynced transactions of [`RowStore::write_bulk`]
+//!   contain part of a batch.
 
 mod batch;
 mod corrupt_keys;
@@ -113,9 +147,9 @@ pub trait Rows {
         visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError>;
 
-    /// Checks that no corrupt row may belong on the other side of `bound`. A scan does not see a row
-    /// whose key was corrupted to one outside its range, so a listing checks both ends of the range.
-    /// Only a [`ReadView`] of a state with corrupt rows has anything to check.
+    /// Fails if a corrupt row may belong on the other side of `bound`. A scan misses a row whose
+    /// key was corrupted to a value outside the range, so a listing calls this for both ends of its
+    /// range. It does nothing except on a [`ReadView`] of a state with corrupt rows.
     ///
     /// # Errors
     /// If there is such a row or the file fails.
@@ -220,11 +254,11 @@ impl RowStore {
     }
 
     /// Runs `change` in a batch of any size, commits it, and returns the new state hash. The batch
-    /// flushes itself to bound the memory of its writes, so the store must have no readers, and
-    /// `change` cannot roll back entries.
+    /// flushes as it goes to bound its memory, so the store must have no readers, and `change`
+    /// cannot roll back entries.
     ///
-    /// It is still atomic. The flushes are volatile, so a crash loses them, and an error restores a
-    /// savepoint.
+    /// The batch is still atomic. Its flushes are not synced, so a crash discards them, and an
+    /// error rolls back to a savepoint.
     pub(crate) fn write_bulk(
         &self,
         state_hash: u128,
@@ -398,8 +432,8 @@ fn flushed_version(db: &Database, tables: &'static [Table]) -> Result<StoreVersi
     Ok(StoreVersion { layers: Layers::new(db.begin_read()?, tables), visible: 0, progress: None })
 }
 
-/// A store in memory for tests of state machines. Its rows are as in production, without raft and
-/// without a file.
+/// An in-memory store for tests of state machines. Rows behave as in production, but there is no
+/// Raft log and no file.
 pub struct MemoryStore {
     store: Arc<RowStore>,
     state_hash: u128,

@@ -9,8 +9,8 @@ use crate::error::StoreError;
 use crate::system_table::AppliedProgress;
 use crate::table::Table;
 
-/// The rows as they were after some batch. Hold it for seconds, not for minutes, because the pages
-/// that it can see are not reused in the meantime.
+/// An immutable view of the rows after a committed batch. Hold it for seconds rather than minutes,
+/// because redb cannot reuse the pages that it references.
 pub struct ReadView {
     // Fields are dropped in order, so the transaction comes before the database.
     pub(super) version: StoreVersion,
@@ -23,7 +23,7 @@ pub struct ReadView {
 #[derive(Clone)]
 pub(super) struct StoreVersion {
     pub(super) layers: Arc<Layers>,
-    /// The number of the memtable's writes that belong to it.
+    /// The number of memtable writes that this version can see.
     pub(super) visible: usize,
     /// The progress after that batch. `None` if redb has it already.
     pub(super) progress: Option<Arc<AppliedProgress>>,
@@ -34,8 +34,8 @@ impl ReadView {
         ReadView { version, store, applied_index: OnceLock::new() }
     }
 
-    /// Returns the last entry whose rows it shows, 0 for a store without a log. It tells a reader
-    /// which state it saw.
+    /// Returns the index of the last log entry that the view reflects, or 0 for a store without a
+    /// log.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -64,7 +64,8 @@ impl ReadView {
         if let Some((corrupt_key, _)) = layers.adjacent_corrupt(table, row_key, *visible)?.first() {
             return Err(table.corrupt(corrupt_key));
         }
-        // A recorded key range may include all future keys, so here the checksum must prove the key.
+        // A recorded key range may cover all future keys, so it counts only if the checksum matches
+        // under this key.
         let recorded = layers.recorded_corrupt(table, row_key, *visible)?;
         corrupt_keys::written_as(recorded, table, row_key)
             .map_or(Ok(()), |key| Err(table.corrupt(&key)))

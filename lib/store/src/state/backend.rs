@@ -1,17 +1,14 @@
-//! The file below redb: blocks are allocated before they are written, pages are checked when they
-//! are read, and a failed sync ends the process.
+//! redb's storage backend. It preallocates blocks, verifies pages, and aborts on a failed sync.
 //!
-//! redb doubles its file, and would find the disk full in the middle of a transaction, or worse, in
-//! a late write-back. Here a growing file is only a longer hole. Each piece is allocated when it is
-//! first written, from the reserve if the disk has nothing left. So redb never gets this error,
-//! which it cannot handle, while admission works.
+//! redb grows its file by doubling it, and cannot handle a full disk in the middle of a transaction
+//! or during a delayed write-back. Here, growing the file only extends a hole. Each 1 MiB piece is
+//! allocated just before its first write, using the reserve if the disk is full. As long as
+//! admission control (see `space`) protects the reserve, redb never sees `ENOSPC`.
 //!
-//! redb never sees a damaged page (see `platform::database::pages`), except for a leaf whose rows can still
-//! be told apart, where each row's checksum decides. Damage that is found while the state is opened
-//! refuses the start. Later it ends the process, because redb cannot continue after the error, and
-//! the next start rebuilds the file or says what to do (see `health`).
-//!
-//! Not here: admission (see `space`).
+//! Corrupt pages are never passed to redb (see `platform::database::pages`). The exception is a
+//! leaf whose rows can still be parsed, because each row has its own checksum. Other corruption
+//! fails the startup, or stops a running replica, since redb cannot continue after the error. The
+//! next startup rebuilds the file or tells the operator what to do (see `health`).
 
 use std::io;
 use std::sync::Arc;
@@ -28,24 +25,24 @@ use crate::abort::fatal_below_redb;
 use crate::health::StateHealth;
 use crate::space::{SpaceReserve, is_full};
 
-/// Bytes that are allocated at once: few calls, little waste in a young file.
+/// Allocation unit in bytes. It balances the number of system calls against waste in a small file.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// Bytes of the reserve that are released at once. More than a piece, because others may take some
-/// in the meantime.
+/// Bytes of the reserve to release at a time. This is more than a piece, because other writers may
+/// take some of the space first.
 const RELEASE_BYTES: u64 = 4 * PIECE_BYTES;
 
 #[derive(Debug)]
 pub(crate) struct StateBackend {
     group: String,
     file: Arc<dyn BlockFile>,
-    /// The file's length, for those that watch it grow.
+    /// The file's length in bytes, shared with code that monitors its growth.
     length: Arc<AtomicU64>,
     /// The sum of all writes in bytes.
     pub(super) written_bytes: Arc<AtomicU64>,
     /// One bit for each piece that is known to be allocated.
     allocated: Mutex<Vec<u64>>,
-    /// `None` for a file that must not use it.
+    /// `None` for a file that must not use the reserve.
     reserve: Option<Arc<SpaceReserve>>,
     checks: PageChecks,
     health: Arc<StateHealth>,
@@ -127,7 +124,7 @@ impl StorageBackend for StateBackend {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut allocated = self.allocated.lock();
-        // A part that is cut off becomes a hole if the file grows again.
+        // A truncated range becomes a hole if the file grows again.
         let whole = len / PIECE_BYTES;
         allocated.truncate((whole / 64 + 1) as usize);
         if let Some(word) = allocated.get_mut((whole / 64) as usize) {
@@ -143,7 +140,7 @@ impl StorageBackend for StateBackend {
             Err(error) if !OutOfService::is_cause_of(&error) => {
                 fatal_below_redb(&self.group, "cannot sync the state file", &error)
             }
-            // No later call passes a closed fence either, so none can hide the error.
+            // A disk that is out of service fails all later calls too, so none can hide the error.
             outcome => outcome,
         }
     }

@@ -1,10 +1,13 @@
-//! A pinned checkpoint, whose rows can be read in the order of the file while commands go on.
+//! Pins a checkpoint, so that its rows can be read in file order while commands continue.
 //!
-//! A view keeps redb from reusing the pages of the checkpoint. So every page that is written
-//! meanwhile takes new space, and whoever holds a checkpoint must watch that.
+//! Snapshots and scrubs read the whole state. Doing so in key order would cost a seek per page, so
+//! they read the file's pages directly. An open view keeps redb from reusing those pages meanwhile.
+//! The price is that concurrent writes need new space. A scan therefore speeds up when those writes
+//! reach a tenth of the file's size, and fails before they fill the disk.
 //!
-//! Invariant: the view and the header are of the same commit. Only the thread that writes the state
-//! can ensure that, so others ask it (see `GroupShared::pin_checkpoint`).
+//! Invariant: the view and the file header belong to the same redb commit. Only the thread that
+//! writes the state can guarantee this, so other threads ask it to pin (see
+//! `GroupShared::pin_checkpoint` in `consensus`).
 
 use std::io;
 use std::sync::Arc;
@@ -21,11 +24,11 @@ use crate::rows::ReadView;
 use crate::system_table::AppliedProgress;
 use crate::table::{Table, unseal_row};
 
-/// Bytes that a checkpoint may hold on a full disk, so that a backup can still be made there. They
-/// are a small part of the reserve.
+/// Bytes that a checkpoint may retain even on a full disk, so that a backup can still be made. This
+/// is a small part of the reserve.
 const HELD_BYTES_MIN: u64 = 4 << 20;
 
-/// A checkpoint whose pages are not reused while this lives.
+/// A checkpoint whose pages are not reused until this is dropped.
 pub struct PinnedCheckpoint {
     view: ReadView,
     db: Arc<StateDb>,
@@ -69,13 +72,14 @@ impl PinnedCheckpoint {
         self.commit.read_from(from).walk(|_| true).map_err(|error| self.db.unreadable(error))
     }
 
-    /// Checks on the medium what a walk leaves out.
+    /// Verifies redb's internal tables, which a walk skips. Bypasses the page cache.
     pub fn check_internal_tables(&self) -> Result<(), SnapshotError> {
         let newest = Commit::newest(&self.db.file, ReadFrom::Medium);
         newest.and_then(|it| it.check_internal_tables()).map_err(|error| self.db.unreadable(error))
     }
 
-    /// Takes a step of a walk of this checkpoint. See `read_rows`.
+    /// Reads the next pages of a scan (`Walk`) and visits their rows. Returns the number of bytes
+    /// read, or `None` at the end.
     pub fn step(
         &self,
         walk: &mut Walk,
@@ -86,14 +90,14 @@ impl PinnedCheckpoint {
         if self.db.is_closed() { Err(closed()) } else { Ok(stepped) }
     }
 
-    /// Returns the speed for the next step of a scan. It hurries once the file has grown by a
-    /// tenth.
+    /// Returns the speed for the next step of a scan: `wanted`, or full speed once concurrent
+    /// writes exceed a tenth of the file's size.
     pub fn speed(&self, wanted: ScanSpeed) -> ScanSpeed {
         if self.held_bytes() > self.file_bytes / 10 { ScanSpeed::Full } else { wanted }
     }
 
-    /// Fails if the checkpoint holds more space than is left for commands. Without other writers,
-    /// that is half of what was free at first. Blocking.
+    /// Fails if the checkpoint retains more space than is left for commands. If nothing else writes
+    /// to the disk, that happens at half of the initial free space. Blocking.
     pub fn check_space(&self) -> Result<(), SnapshotError> {
         let held = self.held_bytes();
         if held > HELD_BYTES_MIN
@@ -110,21 +114,20 @@ impl PinnedCheckpoint {
         self.db.written_bytes.load(Ordering::Relaxed) - self.written_bytes
     }
 
-    /// Returns the error for a row that does not fit its checksum.
     pub(super) fn damaged_row(&self, row: StoreError) -> SnapshotError {
         SnapshotError::DamagedRow { path: self.db.config.path(), row }
     }
 }
 
-/// Takes a row's table, its key, its stored bytes, and its value if these fit their checksum.
+/// Receives a row's table, key and stored bytes, and its value if the checksum matches.
 pub(crate) type RowVisitor<'v> = dyn FnMut(&str, &[u8], &[u8], Option<&[u8]>) + 'v;
 
-/// Takes a step of a walk through a state, and visits each row. Returns the number of bytes, or
-/// `None` after the end.
+/// Reads the next pages of a walk and visits their rows. Returns the number of bytes read, or
+/// `None` at the end.
 ///
 /// # Errors
-/// If more is damaged than single rows. A damaged leaf whose rows are all right is an older one,
-/// which remained because the disk lost a write.
+/// If the corruption is not confined to individual rows. This includes a leaf that fails its
+/// checksum although all its rows are intact: it is a stale page, left by a lost write.
 pub(super) fn read_rows(walk: &mut Walk, visit: &mut RowVisitor<'_>) -> io::Result<Option<u64>> {
     let mut damage = None;
     let stepped = walk.step(|table, finding| {
@@ -146,7 +149,7 @@ pub(super) fn read_rows(walk: &mut Walk, visit: &mut RowVisitor<'_>) -> io::Resu
 }
 
 impl StateDb {
-    /// Explains an error of a walk.
+    /// Converts an I/O error of a walk to a `SnapshotError`.
     fn unreadable(&self, source: io::Error) -> SnapshotError {
         // Nothing is pinned any more, and another process may have the file.
         if self.is_closed() {

@@ -1,10 +1,13 @@
-//! The state file: the state machine's rows and the index up to which they are applied, in one redb
-//! database.
+//! The state file: one redb database with the state machine's rows and their applied log index.
 //!
-//! Each transaction of a running replica flushes whole apply batches (see `rows`). It holds their rows, the applied index
-//! with its term, the state hash and the membership, so that these always match. Most transactions
-//! are not durable, because the log is. From time to time a *checkpoint* makes all of them durable.
-//! A start replays the log from there.
+//! After a crash, the replica must know exactly which log entries its rows reflect. If the rows
+//! included entry 101 but the stored index were 100, replay would apply that entry twice and, for
+//! example, count an object twice in a quota. So each transaction stores complete batches (see
+//! `rows`) together with their applied index and term, the state hash and the membership.
+//!
+//! Most transactions are not synced, because the log is already durable. A periodic *checkpoint*
+//! makes them all durable, and startup replays the log from the last one. `consensus` decides when
+//! to checkpoint.
 //!
 //! ```text
 //!  table "consensus"   "identity" -> [feature level, cluster id, raft id, [table names]]
@@ -15,15 +18,13 @@
 //!  every other table   the state machine's
 //! ```
 //!
-//! These rows are MessagePack arrays behind a row checksum like any other; `docs/formats/state.md`
-//! has the bytes.
+//! The rows of the `consensus` table are MessagePack arrays with the usual row checksum.
+//! `docs/formats/state.md` specifies the format.
 //!
 //! Invariants:
-//! * Every durable transaction asks for quick repair. Without it, the next start after a crash
-//!   reads the whole file.
-//! * After an error of redb nothing more is written. The callers abort.
-//!
-//! Not here: when to checkpoint (see `consensus`), rows (see `rows`).
+//! * Every durable transaction enables redb's quick repair. Without it, the first startup after a
+//!   crash would read the whole file.
+//! * Nothing is written after a redb error. The callers abort.
 
 mod backend;
 mod checkpoint;
@@ -65,13 +66,13 @@ pub const STATE: &str = "state.redb";
 /// A state file that a snapshot is being written to.
 pub const STATE_NEW: &str = "state.new";
 
-/// The rows of that snapshot while they are sorted.
+/// The scratch file in which the rows of an incoming snapshot are sorted.
 pub const STATE_RUNS: &str = "state.runs";
 
-/// Bytes of redb's header, which names the roots of the newest durable commit. A commit rewrites it
-/// only after everything that it names was synced (two phases, as quick repair requires). So only
-/// the header can show what a failed sync left in the page cache. Only it is reread from the disk,
-/// because rereading gigabytes takes long.
+/// Size of redb's header, which points to the roots of the newest durable commit. A commit rewrites
+/// it only after syncing everything that it points to (the two-phase commit that quick repair
+/// requires). So a failed sync can leave misleading data in the page cache only in the header.
+/// Opening the file rereads just that from the disk, instead of gigabytes.
 const HEADER_BYTES: u64 = 4096;
 
 /// An open state file.
@@ -80,9 +81,9 @@ pub struct StateFile {
     tables: &'static [Table],
 }
 
-/// The database below a state file and its views. It closes on request, or when its last user is
-/// dropped. So views outlive the file's replacement by a snapshot, but do not keep it open once the
-/// group has stopped.
+/// The database shared by a state file and its views. It closes on request, or when its last user
+/// is dropped. So views survive the file's replacement by a snapshot, but do not keep it open after
+/// the group has stopped.
 pub struct StateDb {
     rows: Arc<RowStore>,
     config: StateConfig,
@@ -122,7 +123,7 @@ impl StateDb {
     }
 }
 
-/// What opening needs to know.
+/// The parameters for creating or opening a state file.
 #[derive(Clone)]
 pub struct StateConfig {
     /// The group's name, for logs and metrics.
@@ -131,7 +132,7 @@ pub struct StateConfig {
     pub disk: Arc<dyn DiskIo>,
     /// The replica that the file must belong to.
     pub identity: ReplicaIdentity,
-    /// The size of redb's page cache.
+    /// The size of redb's page cache in bytes.
     pub cache_bytes: usize,
     /// The state machine's tables, ordered by index.
     pub tables: &'static [Table],
@@ -155,7 +156,7 @@ impl StateConfig {
 }
 
 impl StateFile {
-    /// Makes an empty state with its first voters. Durable when it returns.
+    /// Durably creates an empty state with its initial voters.
     pub fn create(config: &StateConfig) -> Result<StateFile, StateFileError> {
         let state =
             StateFile { db: open_database(config, STATE, OpenMode::Fresh)?, tables: config.tables };
@@ -172,8 +173,8 @@ impl StateFile {
         Ok(state)
     }
 
-    /// Opens an existing state, checks that it belongs to this replica, and returns how far it has
-    /// come.
+    /// Opens an existing state, checks that it belongs to this replica, and returns it with the
+    /// progress of its last checkpoint.
     pub fn open(config: &StateConfig) -> Result<(StateFile, AppliedProgress), StateFileError> {
         remove_unfinished(config)?;
         let was_damaged =
@@ -218,7 +219,7 @@ impl StateFile {
         self.db.rows.batch(state_hash)
     }
 
-    /// Moves the committed batches to redb if they have written enough.
+    /// Flushes the memtable to redb if it is full, without a sync. No batch may be open.
     #[inline]
     pub fn flush_if_full(&self) -> Result<(), StoreError> {
         self.db.rows.flush_if_full()
@@ -246,7 +247,8 @@ impl StateFile {
         self.db.rows.view()
     }
 
-    /// Gives the state to the replica of `config`, and changes rows durably without a command.
+    /// Durably reassigns the state to the replica of `config` and changes rows outside the log. The
+    /// state must have no readers.
     pub fn amend(
         &self,
         config: &StateConfig,
@@ -287,12 +289,12 @@ impl StateFile {
     }
 }
 
-/// Checks the level of the replica in a directory, and only reads its files. One that cannot be read
-/// passes, because opening it says better what is wrong. `has_obsolete_commands` searches the
-/// log, given the index and term of the checkpoint.
+/// Checks that this version supports the feature level of the replica in a directory, without
+/// writing to it. An unreadable replica passes, because opening it gives a better error.
+/// `has_obsolete_commands` searches the log, given the index and term of the checkpoint.
 ///
 /// # Errors
-/// [`StateFileError::TooOld`] or [`StateFileError::Format`] if it needs another program.
+/// [`StateFileError::TooOld`] or [`StateFileError::Format`] if it needs another version.
 pub fn check_state_level(
     disk: &dyn DiskIo,
     has_obsolete_commands: impl FnOnce(ReplicaIdentity, (u64, u64)) -> bool,
@@ -300,7 +302,7 @@ pub fn check_state_level(
     let Ok((IdentityRow { level, cluster_id, raft_id, .. }, progress)) = read_own_rows(disk) else {
         return Ok(());
     };
-    // A newer program may have changed the other row.
+    // A newer version may have changed the format of the progress row.
     reject_newer(disk, level)?;
     let Some(progress) = progress.filter(|_| level < FeatureLevel::BASELINE) else { return Ok(()) };
     let progress = progress_of(progress, level);
@@ -315,7 +317,7 @@ pub fn check_state_level(
     Ok(())
 }
 
-/// Reads the rows of this module at the last checkpoint, without opening the state.
+/// Reads the system table at the last checkpoint, without opening the database.
 fn read_own_rows(disk: &dyn DiskIo) -> io::Result<(IdentityRow, Option<ProgressRow>)> {
     let file = disk.open(STATE, OpenMode::Existing)?;
     let rows = Commit::newest(&file, ReadFrom::Medium)?.rows(CONSENSUS_NAME)?;
@@ -328,17 +330,17 @@ fn read_own_rows(disk: &dyn DiskIo) -> io::Result<(IdentityRow, Option<ProgressR
     Ok((identity.ok_or_else(|| io::Error::other("its identity is damaged"))?, progress))
 }
 
-/// Returns whose state a directory holds and how far it has come, without opening it.
+/// Returns the identity and progress at the last checkpoint, without opening the database.
 pub fn read_head(disk: &dyn DiskIo) -> io::Result<(ReplicaIdentity, AppliedProgress)> {
     let (IdentityRow { level, cluster_id, raft_id, .. }, progress) = read_own_rows(disk)?;
     let progress = progress.ok_or_else(|| io::Error::other("its progress is damaged"))?;
     Ok((ReplicaIdentity { cluster_id, raft_id }, progress_of(progress, level)))
 }
 
-/// What the last checkpoint of a replica says.
+/// A replica's identity and progress at its last checkpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplicaSummary {
-    /// Its cluster.
+    /// The ID of the cluster that the replica belongs to.
     pub cluster_id: uuid::Uuid,
     /// Its incarnation, if it is a member.
     pub incarnation: Option<uuid::Uuid>,
@@ -348,7 +350,7 @@ pub struct ReplicaSummary {
     pub voters: usize,
 }
 
-/// Returns what the last checkpoint in a directory says, if it can be read. Blocking.
+/// Summarizes the last checkpoint in a directory. Returns `None` if it is unreadable. Blocking.
 pub fn summary_of(disk: &dyn DiskIo) -> Option<ReplicaSummary> {
     let (ReplicaIdentity { cluster_id, raft_id }, progress) = read_head(disk).ok()?;
     let own = progress.members.iter().find(|member| member.raft_id == raft_id);
@@ -360,8 +362,8 @@ pub fn summary_of(disk: &dyn DiskIo) -> Option<ReplicaSummary> {
     })
 }
 
-/// Reads all pages of a state without opening it, and visits each intact row with its table, key and
-/// value. Returns the state hash, or `None` if a row is damaged.
+/// Reads all pages of a state without opening it, and visits each intact row with its table, key
+/// and value. Returns the state hash, or `None` if a row is damaged.
 pub fn read_all_rows(
     disk: &dyn DiskIo,
     visit: crate::rows::NamedRowVisitor<'_>,
@@ -410,7 +412,7 @@ fn remove_unfinished(config: &StateConfig) -> Result<(), StateFileError> {
     })
 }
 
-/// Reads every page of the state file. Returns whether all rows fit their checksums.
+/// Reads every page of the state file. Returns whether all rows match their checksums.
 fn check_pages(config: &StateConfig) -> Result<bool, StateFileError> {
     tracing::warn!(group = %config.group, "the state file was damaged: reading all of it");
     let failed = |source| StateFileError::Io { action: "read", path: config.path(), source };
@@ -434,7 +436,7 @@ fn check_pages(config: &StateConfig) -> Result<bool, StateFileError> {
         None => failed(source),
     })?;
 
-    // redb is not given such a page, so opening the file would only end the process again.
+    // The backend rejects such a page, so opening the file would only stop the replica again.
     if has_foreign_row {
         return Err(damaged(config, "a page holds the rows of another table".to_owned()));
     }
@@ -1024,8 +1026,8 @@ mod tests {
         disk
     }
 
-    /// Like [`disk_with_corrupt_key`], but each row has a page of its own. So the corrupt key can be
-    /// out of order, for which a page with several rows would be rejected.
+    /// Like [`disk_with_corrupt_key`], but each row has a page of its own. So the corrupt key can
+    /// be out of order, for which a page with several rows would be rejected.
     fn disk_with_misplaced_key(corrupt_key: &[u8; 6]) -> SimulatedDisk {
         let disk = SimulatedDisk::new(64 << 20);
         let state = create(&disk);

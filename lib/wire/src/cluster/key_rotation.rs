@@ -11,7 +11,8 @@
 //! Invariant: a step begins only when all nodes have made the one before durable. So any two nodes
 //! accept each other, whoever is killed when.
 //!
-//! Not here: the reasons (docs/design/0055), the order of the calls (`admin`), the files (`node`).
+//! Not here: the reasons (docs/design/encryption.md#rotating-the-cluster-key), the order of the
+//! calls (`admin`), the files (`node`).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,9 @@
 //! The nodes of a cluster: their identities, and SCM's durable records of them.
 //!
-//! Machines change their addresses, swap disks and get cloned, so neither an address nor a name tells
-//! reliably which node a process is. Each node therefore has a permanent random id. SCM keeps a record
-//! under that id, and each datanode's row names the node that owns it (docs/design/0059).
+//! Machines change their addresses, swap disks and get cloned, so neither an address nor a name
+//! tells reliably which node a process is. Each node therefore has a permanent random id. SCM keeps
+//! a record under that id, and each datanode's row names the node that owns it
+//! (docs/design/cluster.md#node-identity).
 //!
 //! A node is recorded before it gets the cluster key, so that a key rotation knows everyone who has it.
 

@@ -9,7 +9,7 @@
 //! own, so that it never delays heartbeats. The network has authenticated the peer before it calls
 //! an endpoint, but the bytes are still checked here.
 //!
-//! Not here: HTTP (see the crate `peers`), what messages say (raft).
+//! Not here: HTTP (see `rpc::peers`), what messages say (raft).
 
 use std::pin::Pin;
 

@@ -1,7 +1,17 @@
-//! Positions in the history of OM and SCM, the stamps in which disks keep them, and the calls by
-//! which nodes show stamps, keep automatic backups and prepare a recovery.
+//! Types and calls for rollback detection, automatic metadata backups and disaster recovery.
 //!
-//! Not here: the reasons (docs/design/0048), the files (docs/formats/recovery.md).
+//! If the metadata of OM or SCM is silently rolled back, for example with a disk snapshot, newer
+//! objects look like garbage and would be deleted. To detect this, every disk keeps a `Stamp` with
+//! a committed `Position` in the log of each Raft group. Nodes regularly show their stamps to the
+//! leaders (`ShowStamps`). A position that is not in the leader's history proves that committed
+//! entries were lost. Term and index are not enough for this, because a rolled-back group uses them
+//! again, so a position also has a random id that its leader logged.
+//!
+//! The other calls copy a group's snapshot and log into an automatic backup (`GroupRequest`), and
+//! prepare a recovery: they find the surviving copies (`SurveyNode`), fetch backups, and stop the
+//! old replicas (`FenceNode`). Each recovery starts a new `Era`.
+//!
+//! See docs/design/recovery.md for the reasons, and docs/formats/recovery.md for the files.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,8 @@
 //! Each Raft group logs its level. A program runs at every level up to its newest one, and then
 //! writes and sends exactly the bytes of that level's release.
 //!
-//! Not here: the reasons (docs/design/0041), how a level is logged (`consensus`).
+//! Not here: the reasons (docs/design/consensus.md#feature-levels), how a level is logged
+//! (`consensus`).
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a checksum's value has the length that its algorithm produces.
 //!
-//! Not here: the CRCs of a block's chunks (see `chunk`).
+//! Not here: the CRCs of a block's chunks (see `storage::chunk`).
 
 use std::fmt;
 

@@ -2,8 +2,8 @@
 //! its storage class, and when.
 //!
 //! Gateways check and store the rules, and answer `x-amz-expiration` by them. OM's lifecycle worker
-//! acts by them. Both use the functions here, so clients hear what will happen. docs/design/0017
-//! gives the reasons.
+//! acts by them. Both use the functions here, so clients hear what will happen.
+//! docs/design/namespace.md#lifecycle-rules gives the reasons.
 //!
 //! As on AWS, the time of a version plus the days of a rule is rounded up to the next midnight UTC.
 //! If several rules name a version, the earliest time counts.

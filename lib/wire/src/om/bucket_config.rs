@@ -2,7 +2,8 @@
 //! bucket has at most one of each kind.
 //!
 //! Gateways write and read them. OM stores their bytes and does not look into them.
-//! docs/design/0012 says why. Only its lifecycle worker reads one of them.
+//! docs/design/namespace.md#bucket-configuration says why. Only its lifecycle worker reads one of
+//! them.
 //!
 //! Not here: settings that OM uses itself. They are fields of the bucket
 //! ([`BucketInfo`](super::BucketInfo)).

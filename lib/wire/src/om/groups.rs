@@ -1,4 +1,4 @@
-//! The OM groups of a store, and the calls between them (docs/design/0054).
+//! The OM groups of a store, and the calls between them (docs/design/om-groups.md).
 //!
 //! Group 0 has the accounts, the list of groups, and the *directory*, which has an entry for every
 //! bucket of the other groups. These call group 0, and it calls none of them.

@@ -4,7 +4,7 @@
 //! notification rules, replication rules or a watch. The changes of a bucket have consecutive
 //! *sequence numbers*. A *cursor* is the number of the first change that is not done yet.
 //!
-//! Not here: targets (`target`), the reasons (docs/design/0043).
+//! Not here: targets (`target`), the reasons (docs/design/events.md).
 
 use std::net::IpAddr;
 

@@ -1,9 +1,14 @@
-//! Sessions of gateways, and the block ids that OM lends them.
+//! Gateway sessions, and the block ids that OM lends to them.
 //!
-//! A session numbers its commands, so that a repeated command takes effect only once and gets the
-//! same answer. When a session ends, OM refuses its commits and takes back its loans.
+//! A gateway whose call times out cannot know whether it took effect, and a blind retry could apply
+//! it twice. So each gateway opens a *session* and numbers its commands. OM stores each reply until
+//! the gateway acknowledges it, and answers a retry with the stored reply.
 //!
-//! Not here: how OM gets the ids that it lends ([`crate::scm`]).
+//! A session also owns *loans*: ranges of block ids that the gateway can write without asking OM
+//! for each block. When the session ends or times out, OM rejects its commits and frees its
+//! uncommitted ids, so a crashed gateway leaks no blocks.
+//!
+//! OM in turn leases the ids from SCM ([`crate::scm`]).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Snapshots of buckets, their schedules, and bringing their objects back (docs/design/0053).
+//! Snapshots of buckets, their schedules, and bringing their objects back
+//! (docs/design/namespace.md#snapshots).
 //!
 //! Not here: reading a snapshot, which ordinary calls do (see [`BucketRef::snapshot`]).
 

@@ -8,7 +8,7 @@
 //! list of CRCs against the digest, and each chunk against its CRC. So it notices damaged data, a
 //! wrong block and swapped chunks.
 //!
-//! Not here: S3's object checksums (see `checksum`).
+//! Not here: S3's object checksums (see `object::checksum`).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 //! Erasure codes, the shards of coded containers, and the calls about them.
 //!
-//! Not here: the reasons (docs/design/0042), how a block is cut into pieces (`client::stripe`).
+//! Not here: the reasons (docs/design/erasure-coding.md), how a block is cut into pieces
+//! (`client::stripe`).
 
 #[cfg(feature = "schema")]
 use std::borrow::Cow;

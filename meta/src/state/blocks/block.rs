@@ -1,21 +1,23 @@
-//! The `block` table records which blocks are in use. Commands update it in the transaction that
-//! commits or retires a version.
+//! The `block` table, which records whether each block is owned or freed.
+//!
+//! An id gets its row when it is committed, staged or freed. The row is written in the same
+//! transaction as the object or part that causes the change, so the two never disagree.
 //!
 //! ```text
-//!   on loan --commit or stage--> owned --release of its write--> freed --> deleted queue
-//!      +-----release, end of the loan--------------------------> freed
+//!   on loan --commit or stage--> owned --its write is released--> freed --> `deleted` queue
+//!      `-----released, or the loan ends-------------------------> freed
 //! ```
 //!
-//! A copy shares the whole write (see `refcount`). A legacy copy is a further owner of each
-//! block, with a row in `block_ref`.
+//! A block normally has one owner, the *write* (PUT or multipart upload) that stored it. Copies
+//! share the whole write and do not touch its blocks (see `objects::refcount`). Older releases
+//! instead made a copy an additional owner of each block, with a row in `block_ref`. Those rows are
+//! still honored.
 //!
 //! Invariants:
 //! * `freed` is final: a freed block is never owned or lent again.
-//! * `references` of an owned block is one more than its rows in `block_ref`.
-//! * Every owner's row names the bucket and key for which it was written. Together with `holder`,
-//!   one range of this table shows which keys a lost container affects.
-//!
-//! Not here: when a freed block leaves OM (see `deletion`).
+//! * `references` of an owned block is one more than the number of its rows in `block_ref`.
+//! * Each owner's row records the bucket and key for which it was written. Together with the
+//!   reference counts, one range scan therefore finds the keys that a lost container affects.
 
 use store::{Rows, StoreError};
 use wire::ids::{BlockId, BucketId, VersionId, WriteId};
@@ -75,7 +77,8 @@ fn owned_row(entry: &BlockEntry, owner: WriteId, bucket: BucketId, key: &KeyName
     }
 }
 
-/// Whether a block of this length was committed, and has not been handed over for deletion.
+/// Whether a block of this length was committed or staged, and its deletion is not yet logged by
+/// SCM.
 pub(crate) fn exists(rows: &impl Rows, block: BlockId, length: u64) -> Result<bool, StoreError> {
     let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
     Ok(row.is_some_and(|row| row.length == length))
@@ -90,8 +93,8 @@ pub(crate) fn drop_reference(
     let row_key = block.to_row_key();
     let row = txn.row::<BlockRow>(BLOCK, &row_key)?.filter(|row| row.state == BlockState::Owned);
     let Some(row) = row else {
-        // Only damage or a bug leads here. Continuing keeps the replica running and frees nothing
-        // twice.
+        // This indicates corruption or a bug. Continuing keeps the replica running and avoids a
+        // double free.
         tracing::error!(%block, "a version names a block that is not owned");
         return Ok(());
     };
@@ -147,7 +150,7 @@ fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId, length: u64) -> Result<(),
     txn.put_bytes(DELETED, &row_key, &encode(&row))
 }
 
-/// Returns the reply to an earlier commit, if this write owns the block or was its last owner.
+/// Reconstructs the reply to an earlier commit, if this write owns the block or was its last owner.
 pub(crate) fn earlier_success(
     rows: &impl Rows,
     write_id: WriteId,

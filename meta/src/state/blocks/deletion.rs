@@ -1,22 +1,29 @@
-//! Retires versions, and hands freed blocks over to SCM.
+//! Releases the blocks of deleted data, and passes freed blocks to SCM for deletion.
 //!
-//! [`retire_version`] drops a version's references to its blocks. Freed blocks wait in `deleted`,
-//! together with the time at which they were freed. After the delete grace the leader hands them to
-//! SCM in batches:
+//! A block cannot be deleted as soon as its object is, because a download that has already fetched
+//! the block list may still read it. [`retire_version`] therefore only frees the blocks, which
+//! appends them to the `deleted` queue with a timestamp. They stay readable for the *deletion grace
+//! period*. That is a setting of the leader, so `BeginHandover` carries the resulting cutoff.
+//!
+//! OM and SCM have separate Raft logs, so no transaction can move a block from one to the other. If
+//! OM dropped its rows first and then crashed, the blocks would leak. The leader instead sends
+//! numbered batches in three steps, called a handover:
 //!
 //! ```text
-//!   BeginHandover (logged: batch number, last row)
-//!     -> LogDeletions to SCM
-//!     -> FinishHandover (logged: rows dropped)
+//!   1. BeginHandover    OM logs the batch number and the last row of the batch
+//!   2. LogDeletions     SCM logs the deletions, unless it has seen this batch number
+//!   3. FinishHandover   OM drops the batch's rows from `deleted` and `block`
 //! ```
 //!
-//! The rows of a batch are logged before SCM hears of it. So a repeat after a crash has the same
-//! blocks and the same number, and SCM can answer it without looking. If a row of `deleted`, or the
-//! row of a block in a batch, is damaged, the leader of a sole voter names it in the command, and
-//! it is kept. Apply never depends on what only this replica cannot read.
+//! For example, suppose that the leader crashes after step 2 of batch 17. The next leader finds
+//! batch 17 still in progress and sends the same blocks under the same number. SCM recognizes the
+//! number and acknowledges it without logging the deletions again.
 //!
-//! Not here: the length of the grace. It is a setting of the leader, so the command contains the
-//! resulting time and index.
+//! Invariants:
+//! * At most one batch is in progress, and its contents are fixed before SCM sees it.
+//! * A block's row is dropped only after SCM has logged its deletion.
+//! * `apply` never depends on corruption that is local to one replica. If a sole voter finds a
+//!   corrupt row in a batch, it lists the row in the command, and `apply` skips and keeps it.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -46,8 +53,8 @@ const ROWS_BEFORE_QUEUE: usize = 200;
 /// Block lists up to this length are released by the retiring command itself.
 const RELEASED_AT_ONCE_MAX: usize = wire::limits::ROW_BLOCKS_MAX;
 
-/// Drops a version's references to its blocks. Short lists are released at once, long ones are
-/// queued.
+/// Drops a version's references to its blocks. Short lists are released immediately, and long ones
+/// through the work queue.
 pub(crate) fn retire_version(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -60,8 +67,8 @@ pub(crate) fn retire_version(
     }
 }
 
-/// Releases the blocks in a write's `layout` rows. The rows stay for the delete grace, because
-/// readers may still page through them.
+/// Releases the blocks in a write's `layout` rows. The rows stay for the deletion grace period,
+/// because readers may still page through them.
 pub(crate) fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<(), StoreError> {
     work_queue::queue(txn, Work::ReleaseLayout { write_id, from: 0 })
 }
@@ -86,14 +93,14 @@ pub(crate) fn release_blocks(
     Ok(())
 }
 
-/// Choose the next batch of freed blocks for SCM.
+/// Selects the next batch of freed blocks for SCM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BeginHandover {
     /// Only blocks that were freed before this time.
     pub(crate) freed_before_ms: UnixMs,
     /// Maximum number of blocks.
     pub(crate) count_max: u32,
-    /// Row keys of damaged rows in `deleted`, which are left out.
+    /// Row keys of corrupt rows in `deleted`, which are left out.
     #[serde(default)]
     pub(crate) skip: Vec<ByteBuf>,
     /// Also the blocks that were freed up to this Raft index, whatever their time.
@@ -131,7 +138,7 @@ impl Apply for BeginHandover {
     }
 }
 
-/// Returns the rows of `deleted` before `end`. Rows that the leader found damaged are not read at
+/// Returns the rows of `deleted` before `end`. Rows that the leader found corrupt are not read at
 /// all.
 fn rows_except(
     rows: &impl Rows,
@@ -158,9 +165,8 @@ fn end_of_batch(handover: &HandoverRow) -> Vec<u8> {
     after(&handover.last)
 }
 
-/// A batch as the leader reads it.
+/// The contents of a batch, as the leader reads them.
 pub(crate) struct HandoverBatch {
-    /// Its blocks.
     pub(crate) blocks: Vec<BlockId>,
     /// Rows of `deleted` in it that cannot be read.
     pub(crate) damaged_rows: Vec<Vec<u8>>,
@@ -168,7 +174,6 @@ pub(crate) struct HandoverBatch {
     pub(crate) damaged_blocks: Vec<BlockId>,
 }
 
-/// Reads a batch.
 pub(crate) fn read_batch(
     rows: &impl Rows,
     handover: &HandoverRow,
@@ -189,20 +194,20 @@ pub(crate) fn read_batch(
     Ok(HandoverBatch { blocks, damaged_rows: readable.damaged, damaged_blocks })
 }
 
-/// Drop the rows of a batch that SCM has logged.
+/// Drops the rows of a batch that SCM has logged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FinishHandover {
     pub(crate) batch: u64,
-    /// Row keys of damaged rows of the batch in `deleted`. These rows are kept.
+    /// Row keys of corrupt rows of the batch in `deleted`. These rows are kept.
     #[serde(default)]
     pub(crate) skip: Vec<ByteBuf>,
-    /// Blocks of the batch whose own row is damaged. These rows are kept.
+    /// Blocks of the batch whose own row is corrupt. These rows are kept.
     #[serde(default)]
     pub(crate) skip_blocks: Vec<BlockId>,
 }
 
 /// Deletes the rows of a batch that SCM has logged, in `deleted` and in `block`. Rows that the
-/// leader found damaged are kept.
+/// leader found corrupt are kept.
 impl Apply for FinishHandover {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;
@@ -268,9 +273,9 @@ pub(crate) fn backlog_bytes(
     Ok((bytes, newest))
 }
 
-/// Returns None if no batch is in progress and no freed block has waited long enough. Otherwise
-/// returns the keys of damaged rows before the end of the next batch. A batch in progress gives an
-/// empty list.
+/// Checks whether a handover is due, and returns `None` if not. Otherwise returns the row keys of
+/// the corrupt rows that the next batch must skip, or an empty list if a batch is already in
+/// progress.
 pub(crate) fn due(rows: &impl Rows, grace: Cutoff) -> Result<Option<Vec<Vec<u8>>>, StoreError> {
     if rows.contains(META, META_HANDOVER)? {
         return Ok(Some(Vec::new()));

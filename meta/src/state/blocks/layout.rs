@@ -1,11 +1,16 @@
-//! Block lists. Short ones are in the version's row. Long ones are in `layout` rows of up to 16 KiB
-//! with the row key (write id, first byte).
+//! Block lists, which map the bytes of an object to its blocks.
 //!
-//! A row is a MessagePack array of items in object order, so that a GET in the middle of a 5 TiB
-//! object reads few rows. An item is a block entry, or refers to the rows of a long part. These have
-//! only block entries.
+//! A list of up to four blocks is stored inline in the version's row. A 5 TiB object has hundreds
+//! of thousands of blocks, and a ranged GET must not have to read the whole list. Longer lists are
+//! therefore split into `layout` rows of about 16 KiB, keyed by (write id, offset of the first
+//! byte). One backward seek finds the row that covers any offset.
 //!
-//! Not here: removal (see `deletion` and `work`).
+//! A row is a MessagePack array of items in object order. An item is either a block entry or a
+//! reference to the `layout` rows of a large part of a multipart upload. Thanks to this
+//! indirection, completing an upload need not copy the lists of large parts. References do not
+//! nest: the rows of a part contain only block entries.
+//!
+//! Lists are removed by `deletion` and `state::work`.
 
 use std::ops::ControlFlow;
 
@@ -25,7 +30,7 @@ const LAYOUT_ROWS_MAX: usize = 320;
 /// MessagePack's marker of an array whose length follows in four bytes.
 const ARRAY_32: u8 = 0xdd;
 
-/// Block entries, and the byte at which the first one begins.
+/// The offset in the object of the first entry, and consecutive block entries.
 pub(crate) type EntryPage = (u64, Vec<BlockEntry>);
 
 /// Stores the block list of a write.
@@ -50,7 +55,7 @@ pub(crate) fn store(
     }
 }
 
-/// Adds entries to a write whose rows have `first_byte` bytes so far.
+/// Appends entries to a write whose `layout` rows cover `first_byte` bytes so far.
 pub(crate) fn append(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -60,7 +65,6 @@ pub(crate) fn append(
     write_rows(txn, write_id, first_byte, items_of(entries)).map(drop)
 }
 
-/// Returns block entries as items.
 pub(crate) fn items_of(entries: &[BlockEntry]) -> impl Iterator<Item = LayoutItem> {
     entries.iter().copied().map(LayoutItem::Block)
 }
@@ -141,7 +145,8 @@ pub(crate) fn layout_page(
     fault.map_or_else(|| expand(rows, items, from, count_max), Err)
 }
 
-/// Returns the items that end after byte `from`, each with its first byte. They begin at `start`.
+/// Returns the items that end after offset `from`, each with its own offset. The first input item
+/// is at offset `start`.
 fn items_after(
     from: u64,
     mut start: u64,
@@ -153,7 +158,8 @@ fn items_after(
     })
 }
 
-/// Returns the first entries of consecutive items, from the one that holds byte `from` on.
+/// Resolves consecutive items into at most `count_max` block entries, starting with the one that
+/// contains offset `from`.
 fn expand(
     rows: &impl Rows,
     items: impl IntoIterator<Item = (u64, LayoutItem)>,
@@ -181,7 +187,7 @@ fn expand(
     Ok(start.map(|start| (start, entries)))
 }
 
-/// Returns the first byte that a `layout` row's key names.
+/// Returns the byte offset in the row key of a `layout` row.
 pub(crate) fn first_byte_of(row_key: &[u8]) -> u64 {
     row_key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

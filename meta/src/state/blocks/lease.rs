@@ -1,13 +1,22 @@
-//! Leases: ranges of block ids that SCM granted. Their rows are the only source of loans.
+//! Leases: ranges of block ids in one container that SCM has granted to OM.
 //!
-//! A lease is granted, logged here, and lent from in order. It ends when it is used up or its
-//! container has left OPEN. OM then tells SCM, and deletes the row once SCM has logged the return.
+//! A lease lets OM allocate block ids without calling SCM each time. OM logs the grant, and then
+//! lends the ids to gateways in ascending order (see `loan`). The logged rows are the only source
+//! of loans, so a new leader never lends an id twice. A lease ends when it is used up or its
+//! container is no longer OPEN. OM then returns it to SCM, and deletes the row once SCM has logged
+//! that.
 //!
-//! A container that SCM has sealed is *retired* here once nothing uses it. A row records this for
-//! good, so that ids of a late grant are never lent and SCM may delete the replicas. Reports of
-//! datanodes play no part in this decision.
+//! # Retiring containers
 //!
-//! Not here: talking to SCM (see `leader_memory` and `workers`).
+//! SCM may delete a sealed container (one that takes no new blocks) once it is empty, but only OM
+//! can know that. A container without blocks is not necessarily unused, because a gateway may be
+//! about to commit an id that is on loan. OM therefore *retires* a container only if no block, loan
+//! or lease refers to it. Reports of datanodes play no part in this decision.
+//!
+//! A delayed grant could still arrive afterwards, and its ids would point into a deleted container.
+//! The retirement is therefore recorded permanently, and such a lease is added as already ended.
+//!
+//! The calls to SCM are in `leader_memory`, `workers::lease_keeper` and `workers::retire`.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -28,13 +37,12 @@ use crate::state::{RowsExt, StateError, Txn, end_of};
 /// Maximum number of leases that are read. OM holds only a few.
 const LEASES_SEEN_MAX: usize = 4096;
 
-/// Add a lease that SCM granted.
+/// Adds a lease that SCM granted. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddLease {
     pub(crate) lease: Lease,
 }
 
-/// Adds a lease that SCM granted. A repeated command changes nothing.
 impl Apply for AddLease {
     type Output = ();
 
@@ -59,13 +67,12 @@ impl Apply for AddLease {
     }
 }
 
-/// End leases, so that no more ids are lent from them.
+/// Ends leases, so that no more ids are lent from them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndLeases {
     pub(crate) leases: Vec<LeaseId>,
 }
 
-/// Ends leases, so that no more ids are lent from them.
 impl Apply for EndLeases {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -83,13 +90,12 @@ impl Apply for EndLeases {
     }
 }
 
-/// Drop leases whose return SCM has logged.
+/// Drops ended leases whose return SCM has logged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DropLeases {
     pub(crate) leases: Vec<LeaseId>,
 }
 
-/// Drops ended leases whose return SCM has logged.
 impl Apply for DropLeases {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -105,7 +111,7 @@ impl Apply for DropLeases {
     }
 }
 
-/// Whether a container was declared empty.
+/// Whether OM has permanently declared the container empty.
 pub(crate) fn is_retired(rows: &impl Rows, container: ContainerId) -> Result<bool, StoreError> {
     rows.contains(RETIRED, &container.to_be_bytes())
 }
@@ -134,13 +140,13 @@ pub(crate) fn is_retirable(rows: &impl Rows, container: ContainerId) -> Result<b
     Ok(!has_lease?)
 }
 
-/// Declare a container empty, if it is.
+/// Retires a container if nothing uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetireContainer {
     pub(crate) container: ContainerId,
 }
 
-/// Declares a container empty, if it is. Returns whether it is declared empty now or was before.
+/// Returns whether the container is retired, by this command or an earlier one.
 impl Apply for RetireContainer {
     type Output = bool;
     const PRIORITY: Priority = Priority::Freeing;
@@ -160,13 +166,11 @@ impl Apply for RetireContainer {
     }
 }
 
-/// What a lease must offer.
+/// The requirements for the lease that a loan is taken from.
 #[derive(Clone, Copy)]
 pub(crate) struct LeaseFilter<'a> {
     pub(crate) replication: Replication,
-    /// Containers to avoid.
     pub(crate) avoid: &'a BTreeSet<ContainerId>,
-    /// Datanodes to avoid.
     pub(crate) avoid_datanodes: &'a BTreeSet<DatanodeId>,
     /// Those of `avoid_datanodes` that are full. Only SCM needs to know that.
     pub(crate) full_datanodes: &'a [DatanodeId],

@@ -1,14 +1,25 @@
-//! Loans: block ids lent to a session.
+//! Loans: ranges of block ids that are lent to a gateway's session.
 //!
-//! A loan's row has one bit per id. The bit is cleared when the id is committed (the block is then
-//! owned), when it is released, or when the loan ends (the block is then freed). No bit is ever set
-//! again. So if an id is committed and taken back at the same time, the first command in the log
-//! wins.
+//! A gateway borrows ids in advance, so it can write blocks without calling OM first. OM must
+//! reclaim the ids that are never committed, but must not reclaim one that a commit then uses.
 //!
-//! Invariant: every id that was lent is on loan, owned, freed, named by a queued `Free`, or
-//! deleted.
+//! A loan's row therefore has a bitmap with one bit per id. Committing, staging and releasing an id
+//! all require its bit, and clear it. Ending the loan frees the ids whose bits are still set. No
+//! bit is ever set again, so of two competing commands the first in the log wins:
 //!
-//! Not here: which lease to lend from (the leader chooses it in `calls::loan`).
+//! ```text
+//!                             id 11 12 13 14
+//!   TakeLoan                      1  1  1  1
+//!   CommitKey with 11 and 12      0  0  1  1   11 and 12 are owned
+//!   ReleaseBlocks 13              0  0  0  1   its write failed, so 13 is freed
+//!   ExpireLoans                   row deleted  14 is queued to be freed
+//!   CommitKey with 14                          rejected with NotOnLoan
+//! ```
+//!
+//! Invariant: every id that was ever lent is on loan, owned, listed in a queued `Work::Free`,
+//! freed, or deleted.
+//!
+//! The leader chooses the lease to lend from in `calls::loan`.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +45,7 @@ const FREED_AT_ONCE_MAX: usize = 32;
 /// Maximum number of loans that one command ends.
 pub(crate) const LOANS_ENDED_MAX: usize = 100;
 
-/// Lend ids of the lease that the leader chose.
+/// Lends ids from the lease that the leader chose.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TakeLoan {
     pub(crate) context: WriteContext,
@@ -42,7 +53,7 @@ pub(crate) struct TakeLoan {
     pub(crate) count: u16,
 }
 
-/// Lends ids of a lease. Returns `None` if it has none left.
+/// Returns `None` if the lease has no ids left.
 impl Apply for TakeLoan {
     type Output = Option<Lent>;
 
@@ -280,14 +291,14 @@ fn drop_rows(
     Ok(())
 }
 
-/// End loans that were taken before a given time. They are named by container and first id.
+/// Ends loans that were taken before a given time. Each is identified by container and first id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExpireLoans {
     pub(crate) loans: Vec<(ContainerId, LocalId)>,
     pub(crate) taken_before_ms: UnixMs,
 }
 
-/// Ends loans that are older than the leader's setting allows.
+/// Returns how many loans it ended.
 impl Apply for ExpireLoans {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;

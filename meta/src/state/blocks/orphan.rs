@@ -1,15 +1,19 @@
-//! Frees orphans: blocks that datanodes have and that no row accounts for.
+//! Frees orphans: blocks that datanodes store but that no row of OM accounts for.
 //!
-//! A datanode's report only names candidates. It answers a list that OM made earlier, so a block in
-//! it may have been committed since. Apply alone decides, from OM's own rows.
+//! Orphans appear when OM loses metadata, for example when it is restored from a backup and forgets
+//! the blocks that were written since. `workers::reconciliation` finds candidates by sending a list
+//! of live blocks to the datanodes, which report what else they have.
+//!
+//! Deleting whatever they report would lose data. If OM lists blocks 1 and 2, and a gateway commits
+//! block 3 before the datanode compares, then block 3 is reported although it is live. So `apply`
+//! checks each candidate again, against the rows as they are at that point in the log.
 //!
 //! Invariants:
-//! * A block is freed only if it has no row in `block`, and no loan, lease or queued work covers
-//!   it. Such an id can never be committed.
-//! * Nothing is freed while the metadata waits for a confirmation.
-//! * A freed orphan waits for the delete grace like every other block.
-//!
-//! Not here: finding candidates (see `workers::reconciliation`).
+//! * A block is freed only if it has no row in `block`, and no lease, loan or queued work covers
+//!   its id. Such an id can never be committed.
+//! * Nothing is freed while a recovery awaits the operator's confirmation, because the blocks may
+//!   belong to objects that a newer backup still has.
+//! * A freed orphan waits for the deletion grace period like any other block.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -33,12 +37,12 @@ use crate::state::{RowsExt, StateError, Txn, end_of};
 /// it frees nothing.
 const ROWS_SEEN_MAX: usize = 10_000;
 
-/// Returns how many orphans were freed since the cluster began.
+/// Returns how many orphans were freed since the cluster was created.
 pub(crate) fn freed_count(rows: &impl Rows) -> Result<u64, StoreError> {
     Ok(rows.row(META, META_ORPHANS_FREED)?.unwrap_or(0))
 }
 
-/// Returns the candidates that no row accounts for. Fails if a row that could is damaged.
+/// Returns the candidates that no row accounts for. Fails if a row that might cover one is corrupt.
 pub(crate) fn orphans(rows: &impl Rows, command: &FreeOrphans) -> Result<Vec<LocalId>, StoreError> {
     let container = command.container;
 
@@ -47,7 +51,7 @@ pub(crate) fn orphans(rows: &impl Rows, command: &FreeOrphans) -> Result<Vec<Loc
         return Ok(Vec::new());
     }
 
-    // The ids of a lease that SCM has granted and OM has yet to log could be any.
+    // If SCM has granted a lease that OM has not logged yet, any candidate could be in its range.
     for lease in &command.leases {
         if !rows.contains(LEASE, &lease.to_be_bytes())? {
             return Ok(Vec::new());
@@ -100,7 +104,7 @@ fn covered_ids(
     Ok(Some(covered))
 }
 
-/// Free those of these blocks that no row accounts for.
+/// Frees those of the given blocks that no row accounts for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreeOrphans {
     pub(crate) container: ContainerId,

@@ -18,8 +18,8 @@ pub(crate) const LAYOUT: Table = Table::new(6, "layout");
 
 /// container, local id -> [`BlockRow`].
 pub(crate) const BLOCK: Table = Table::new(11, "block");
-/// container, local id, write id -> [`BlockRefRow`], for every owner but the first. Legacy rows:
-/// no command adds one.
+/// container, local id, write id -> [`BlockRefRow`], for every owner but the first. Only older
+/// releases added such rows.
 pub(crate) const BLOCK_REF: Table = Table::new(12, "block_ref");
 /// lease id -> [`LeaseRow`].
 pub(crate) const LEASE: Table = Table::new(15, "lease");
@@ -42,12 +42,12 @@ pub(crate) struct RetiredRow {
     pub(crate) retired_ms: UnixMs,
 }
 
-/// Where a version's bytes are.
+/// Where the data of a version is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Data {
     /// The version has no bytes.
     Empty,
-    /// In this row. Reserved.
+    /// In the row itself. Reserved for future use.
     Inline(ByteBuf),
     /// In these few blocks.
     Blocks(Vec<BlockEntry>),
@@ -96,7 +96,7 @@ pub(crate) struct PartLayout {
 /// The blocks that a session has staged for a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StagedRow {
-    /// The bucket that their rows name.
+    /// The bucket that is recorded in the blocks' rows.
     pub(crate) bucket: BucketId,
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
@@ -118,7 +118,7 @@ pub(crate) enum BlockState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BlockRow {
     pub(crate) state: BlockState,
-    /// The write that owns it. Further owners are in `block_ref`. Zero if the block was never
+    /// The write that owns it. Additional owners are in `block_ref`. Zero if the block was never
     /// committed.
     pub(crate) owner: WriteId,
     /// The bucket of that write.
@@ -127,24 +127,23 @@ pub(crate) struct BlockRow {
     pub(crate) references: u32,
     /// Bytes of the whole block.
     pub(crate) length: u64,
-    /// Raft index of the command that committed it. A late repeat of that command is answered with
-    /// it and the times. 0 if the block was staged, or never committed.
+    /// Raft index of the command that committed it, or 0 if it was staged or never committed. The
+    /// reply to a late retry of that command is rebuilt from this and the timestamps.
     pub(crate) committed_index: u64,
     pub(crate) committed_ms: UnixMs,
-    /// The key for which the owner wrote the block, or for which the owning upload was created.
-    /// None once the block is freed.
+    /// The object key of the write or multipart upload in `owner`.
+    /// `None` once the block is freed.
     ///
-    /// The name is here and not in a row per write, so that a commit writes no further row. It
-    /// takes little space compared with the data, because a block is either large or the only one
-    /// of its key.
+    /// Storing the key here instead of in a row per write saves one row per commit. The overhead is
+    /// small, because a block is either large or the only one of its key.
     #[serde(default)]
     pub(crate) key: Option<KeyName>,
-    /// The time in the place of the committed version, if this is not `committed_ms`.
+    /// The timestamp in the committed version's sort order, if it differs from `committed_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) order_ms: Option<UnixMs>,
 }
 
-/// A further owner of a block: the bucket and key of a copy.
+/// An additional owner of a block: the bucket and key of a legacy copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BlockRefRow {
     pub(crate) bucket: BucketId,
@@ -202,7 +201,7 @@ pub(crate) fn layout_row_key(write_id: WriteId, first_byte: u64) -> [u8; 24] {
     row_key
 }
 
-/// Row key of a further owner of a block.
+/// Row key of a `block_ref` row.
 pub(crate) fn block_ref_row_key(block: BlockId, write_id: WriteId) -> [u8; 32] {
     let mut row_key = [0; 32];
     row_key[..16].copy_from_slice(&block.to_row_key());

@@ -1,17 +1,22 @@
-//! Stages the blocks of a body that has too many for one commit.
+//! Staging: registers the blocks of a large PUT or part in several commands before its commit.
+//!
+//! A command may list at most `COMMIT_BLOCKS_MAX` (128) blocks, which is 1 GiB in blocks of 8 MiB,
+//! but a larger body must still become visible atomically. The gateway therefore sends its first
+//! blocks with `StageBlocks`. That takes them out of their loans and writes their `block` and
+//! `layout` rows. A row in `staged` records that they still belong to the session.
 //!
 //! ```text
-//!   on loan --StageBlocks--> staged --CommitKey, CommitPart--> part of a key or a part
+//!   on loan --StageBlocks--> staged --CommitKey, CommitPart--> part of an object or upload
 //!                              `-----ReleaseBlocks, end of the session--> freed
 //! ```
 //!
-//! Staged blocks have their rows in `block` and `layout` already, so the commit writes only those of
-//! its own blocks. A row in `staged` says that the session still owns them.
+//! For example, a body of 300 blocks could be sent as two `StageBlocks` of 128 and a `CommitKey`
+//! with the last 44. The commit writes the rows of those 44 and deletes the `staged` row. If the
+//! gateway crashes before the commit, the cleanup of its session finds that row and frees the 256
+//! blocks.
 //!
-//! Invariant: the commit has at least one block of its own. Only the row of such a block can prove
-//! that a commit has succeeded.
-//!
-//! Not here: the format of block lists (see `layout`).
+//! Invariant: the commit contains at least one block that was not staged. Only the row of such a
+//! block can prove to a late retry that the commit succeeded (see `state::dedup`).
 
 use store::{Rows, StoreError};
 use wire::ids::{SessionId, WriteId};
@@ -98,7 +103,7 @@ pub(crate) fn release_some(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<
     Ok(!rows.is_empty())
 }
 
-/// Returns whether a session still owns the blocks of a write. A damaged row counts as yes.
+/// Returns whether a session still owns the blocks of a write. Returns true if the row is corrupt.
 pub(crate) fn is_staged(rows: &impl Rows, write_id: WriteId) -> bool {
     !matches!(rows.get(STAGED, &write_id.to_row_key()), Ok(None))
 }

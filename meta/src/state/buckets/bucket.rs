@@ -1,20 +1,17 @@
-//! Buckets of all volumes, and links to them.
+//! Buckets in all volumes, and links to them. S3 sees the buckets of the volume `s3v`.
 //!
-//! S3 sees the buckets of volume `s3v`. A *link* is a row that names another bucket. A call with
-//! the link's name acts on the bucket that the link leads to: on its keys, quota, usage and
-//! configuration. Only a deletion acts on the link itself.
+//! A *link* is an alias for another bucket. A call through a link acts on the target's keys, quota,
+//! usage and configuration. Only a deletion acts on the link itself. A link to a snapshot is
+//! read-only, and only [`resolve_reader`] and [`check_reader`] accept it.
 //!
-//! A link to a snapshot is read-only. Only [`resolve_reader`] and [`check_reader`] accept it.
-//!
-//! Every call about a bucket contains the versions of the configuration and access key that its
-//! caller used. [`check`] refuses outdated ones, so that permission is never decided from old
-//! configuration.
+//! Gateways authorize requests from cached bucket configuration and credentials. If a policy is
+//! revoked, a gateway with a stale cache would still allow the request. Every call on a bucket
+//! therefore carries the versions of the configuration and credentials that the gateway used.
+//! [`check`] rejects outdated ones, and the gateway refreshes its cache and authorizes again.
 //!
 //! Invariants:
-//! * A deleted bucket has no keys. Its uploads are queued for deletion or gone.
-//! * Links never lead to themselves. A link whose source is gone leads to no bucket.
-//!
-//! Not here: what keys are (see `key`), operators' listings (see `namespace`).
+//! * A deleted bucket has no keys. Its uploads are gone or queued for deletion.
+//! * Links never form a cycle. A link whose target was deleted resolves to `NoSuchBucket`.
 
 use std::ops::ControlFlow;
 use std::sync::LazyLock;
@@ -66,7 +63,7 @@ pub(crate) fn row(
     rows.row(BUCKET, &bucket_row_key(volume.as_str(), name.as_str()))
 }
 
-/// Follows links, and returns the bucket that they lead to. Refuses a link to a snapshot.
+/// Follows links, and returns the bucket that they lead to. Rejects a link to a snapshot.
 pub(crate) fn resolve(
     rows: &impl Rows,
     volume: VolumeName,
@@ -79,8 +76,8 @@ fn unless_snapshot(found: (Bucket, BucketRow)) -> Result<(Bucket, BucketRow), St
     if found.0.snapshots.shown.is_some() { Err(Rejection::ReadOnly.into()) } else { Ok(found) }
 }
 
-/// Changes the row of a bucket into what callers see through a link to one of its snapshots. It has
-/// the id of the link, so that no gateway's cache takes one for the other.
+/// Turns a bucket's row into what callers see through a link to one of its snapshots. It gets the
+/// link's id, so that gateway caches never confuse the two.
 fn show_as_link(row: &mut BucketRow, link: &BucketRow) {
     (row.id, row.created_ms, row.snapshots) = (link.id, link.created_ms, link.snapshots);
     let acting = [&LIFECYCLE, &NOTIFICATION, &REPLICATION, &WATCHED, &HAS_SNAPSHOTS, &CLONE_OF];
@@ -91,8 +88,8 @@ fn show_as_link(row: &mut BucketRow, link: &BucketRow) {
     row.settings.documents = documents;
 }
 
-/// Returns the error that names the group of a row, unless that is this group. The row is then an
-/// entry of the directory, or the copy of a link.
+/// Rejects with `InGroup` if the row belongs to another OM group. Such a row is a directory entry
+/// or the copy of a link.
 pub(crate) fn check_group(current: ClusterSettings, row: &BucketRow) -> Result<(), Rejection> {
     let group = row.id.group();
     if group == current.defaults.group { Ok(()) } else { Err(Rejection::InGroup(group)) }
@@ -111,7 +108,7 @@ pub(crate) fn resolve_reader(
     Ok((bucket, row))
 }
 
-/// Refuses a call as stale unless a name in volume `s3v` leads to this id.
+/// Rejects a call as stale unless a name in volume `s3v` leads to this id.
 pub(crate) fn check_name(
     rows: &impl Rows,
     name: &BucketName,
@@ -126,8 +123,8 @@ pub(crate) fn id_of_name(rows: &impl Rows, name: &BucketName) -> Result<BucketId
     Ok(follow_links(rows, s3_volume(), name.clone())?.1.id)
 }
 
-/// Makes a gateway look a bucket up again. The id is that of no bucket, because the row may be an
-/// entry, which lacks the policy and must never be cached.
+/// Returns a rejection that makes the gateway look the bucket up again. It has an invalid id,
+/// because the row may be a directory entry, which lacks the policy and must never be cached.
 fn replaced(name: &BucketName, row: BucketRow) -> Rejection {
     let row = BucketRow { id: BucketId(0), ..row };
     let unset = ClusterSettings { is_before_pinning: true, ..ClusterSettings::default() };
@@ -191,8 +188,7 @@ pub(crate) fn row_by_id(
     resolve(rows, volume, name).map(Some)
 }
 
-/// Refuses a link at (volume, name) to `source` that would lead to itself, or through too many
-/// others.
+/// Rejects a link from (volume, name) to `source` that would form a cycle or too long a chain.
 pub(crate) fn check_link(
     rows: &impl Rows,
     volume: &VolumeName,
@@ -213,7 +209,8 @@ pub(crate) fn check_link(
         .into())
 }
 
-/// Returns the bucket, if what the caller knows about it and its user is current.
+/// Resolves a bucket, and rejects the call if the caller's cached configuration or credentials are
+/// stale.
 pub(crate) fn check(
     rows: &impl Rows,
     current: ClusterSettings,
@@ -305,7 +302,7 @@ impl Apply for CreateBucket {
     }
 }
 
-/// Returns the cluster's key of version ids, which is `drawn` if there was none yet.
+/// Returns the cluster's key for encoding version ids. Stores `drawn` if there is none yet.
 fn version_id_key(txn: &mut Txn<'_, '_>, drawn: VersionIdKey) -> Result<VersionIdKey, StoreError> {
     if let Some(known) = txn.row(META, META_VERSION_ID_KEY)? {
         return Ok(known);
@@ -361,7 +358,7 @@ impl Apply for SetObjectLock {
 
 impl DirectCall for SetObjectLock {}
 
-/// Writes a bucket's changed row, and tells callers that know the old one to ask again.
+/// Writes a bucket's row with a new configuration version, which invalidates gateway caches.
 pub(crate) fn put_changed(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -371,7 +368,7 @@ pub(crate) fn put_changed(
     txn.put(BUCKET, &bucket_row_key(bucket.volume.as_str(), bucket.name.as_str()), &row)
 }
 
-/// Returns the row of the bucket that this command creates. A further group needs a reservation.
+/// Returns the row of the bucket that this command creates. A secondary group needs a reservation.
 pub(crate) fn new_row(
     txn: &Txn,
     owner: UserInfo,
@@ -448,8 +445,8 @@ fn set_defaults(
 ) -> Result<(), StoreError> {
     let before = txn.row::<DefaultsRow>(META, META_DEFAULTS)?;
     let DefaultsRow { replication: now, version, .. } = before.unwrap_or_default();
-    // Write the first setting even if it equals the built-in default, so that `init_defaults` keeps
-    // it.
+    // Write the first setting even if it equals the built-in default, so that `InitDefaults` does
+    // not replace it.
     if before.is_none() || now != replication {
         let version = if now == replication { version } else { version + 1 };
         let row = DefaultsRow { replication, version, ..before.unwrap_or_default() };
@@ -462,20 +459,20 @@ fn set_defaults(
 
 /// Returns whether an operator has chosen the store's default replication.
 pub(crate) fn is_default_chosen(rows: &impl Rows) -> Result<bool, StoreError> {
-    // Before level 6, a choice only raised the version by one. But a recovery sets the version to a
-    // time in milliseconds or more, which hides any choice. More replicas are the safe guess then.
+    // Before feature level 6, the only trace of a choice was that it incremented the version. A
+    // recovery raises the version to a timestamp, which hides that trace. Assume no choice in that
+    // case, because it errs towards more replicas.
     let version = rows.current()?.defaults.version;
     let was_counted = (1..1 << 32).contains(&version);
     Ok(rows.row(META, META_DEFAULT_CHOSEN)?.unwrap_or(was_counted))
 }
 
-/// Set the cluster's default replication to the configured one, unless it is set already.
+/// Sets the cluster's default replication from the configuration, unless it is already set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InitDefaults {
     pub(crate) replication: Replication,
 }
 
-/// Sets the cluster's defaults from the configuration, unless they were set before.
 impl Apply for InitDefaults {
     type Output = ();
 
@@ -487,7 +484,7 @@ impl Apply for InitDefaults {
     }
 }
 
-/// Answers `ListBuckets` for one owner. A link shows the bucket that it leads to, or itself if that
+/// Handles `ListBuckets` for one owner. A link shows the bucket that it leads to, or itself if that
 /// is gone.
 pub(crate) fn list(
     rows: &impl Rows,

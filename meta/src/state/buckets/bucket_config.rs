@@ -1,15 +1,13 @@
-//! The documents of a bucket's configuration: CORS rules, tags, a policy and so on.
+//! Bucket configuration documents, such as the policy, tags and CORS rules.
 //!
-//! OM stores them for gateways and does not read them. What apply needs is in fields of the
-//! bucket's row. That row also lists the kinds of documents that the bucket has, so that gateways
-//! do not ask for missing ones and a bucket is deleted without a search.
+//! OM stores them as opaque bytes, and only gateways interpret them. Settings that `apply` needs
+//! are fields of the bucket's row instead. That row also lists which kinds of documents exist, so
+//! gateways need not ask for missing ones, and deleting a bucket needs no scan.
 //!
 //! Invariants:
-//! * Every change raises the bucket's `config_version`, so a document may be cached under (bucket
-//!   id, version).
-//! * The bucket's row lists exactly the rows of `bucket_config` that it has.
-//!
-//! Not here: what the documents say (gateway).
+//! * Every change increments the bucket's `config_version`, so a document can be cached under
+//!   (bucket id, version).
+//! * The bucket's row lists exactly its rows in `bucket_config`.
 
 use consensus::Priority;
 use serde_bytes::ByteBuf;
@@ -27,11 +25,11 @@ use crate::state::buckets::metadata_usage::{self, Purpose};
 use crate::state::buckets::schema::{BUCKET_CONFIG, BucketRow, DocumentRow, document_row_key};
 use crate::state::{RowsExt, StateError, Txn};
 
-/// Size in bytes up to which a document adds nothing to its bucket's footprint. The deletion of some
-/// settings stores such a document, and so does the operator's block.
+/// Number of bytes of each document that do not count as metadata usage. Deleting some settings
+/// stores a tiny document, and so does an operator's block of the bucket.
 const UNCOUNTED_BYTES: usize = 32;
 
-/// Answers `GetBucketConfig`.
+/// Handles `GetBucketConfig`.
 pub(crate) fn get(
     rows: &impl Rows,
     bucket: BucketId,
@@ -51,7 +49,7 @@ impl Apply for PutBucketConfig {
     fn apply(self, txn: &mut Txn) -> Result<(), StateError> {
         let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
         if get(txn, bucket.id, &self.kind)?.as_ref() == Some(&self.document) {
-            // The configuration keeps its version, so no gateway has to decide again.
+            // Keep the configuration version, so that gateway caches stay valid.
             return Ok(());
         }
 
@@ -72,7 +70,7 @@ pub(crate) fn add(
     document: ByteBuf,
 ) -> Result<(), StateError> {
     let (old, new) = (stored_bytes(txn, bucket, &kind)?, counted_bytes(&kind, &document));
-    // OM does not read a rule of access, so any new one may be narrower than the old one.
+    // OM does not parse access rules, so any new document may revoke access.
     let may_revoke = ACCESS_DOCUMENTS.contains(&kind);
     let purpose = if may_revoke { Purpose::Revocation } else { Purpose::Ordinary };
     metadata_usage::resize_bucket(txn, bucket, [old, new], purpose)?;
@@ -122,7 +120,7 @@ pub(crate) fn remove(
     Ok(true)
 }
 
-/// Returns what a document adds to its bucket's footprint.
+/// Returns what a document adds to its bucket's metadata usage.
 fn counted_bytes(kind: &ConfigKind, document: &[u8]) -> usize {
     // Subscriptions have a copy of their rules.
     let copies = if [&NOTIFICATION, &REPLICATION].contains(&kind) { 2 } else { 1 };

@@ -1,9 +1,13 @@
 //! The bookkeeping that changes of buckets and volumes need in a cluster with several OM groups.
 //!
-//! Each group has its own Raft log, so no command can update two groups atomically. Instead, commands
-//! record what other groups need in order to detect a difference: a version of the replicated
-//! settings and a hash of each group's buckets. Quota checks read the usage that other groups have
-//! reported. A cluster that has never changed its groups has none of these rows.
+//! Each group has its own Raft log, so no command can update two groups atomically. Instead,
+//! commands maintain two values that show when a copy is out of date:
+//!
+//! * The version of the settings that other groups copy from group 0, such as volumes and quotas.
+//! * A hash of each secondary group's buckets, kept by that group and by group 0's directory.
+//!
+//! Quota checks read the usage that other groups have reported. A cluster that has never changed
+//! its groups has none of these rows.
 //!
 //! The commands that manage groups are in `state::groups`.
 
@@ -21,11 +25,10 @@ use crate::state::cluster::schema::{
 };
 use crate::state::{RowsExt, StateError, Txn};
 
-/// All groups.
 pub(crate) type GroupRecords = BTreeMap<OmGroupId, OmGroupRecord>;
 
-/// The bytes that other groups use of an account or volume. A further group has only their sum,
-/// under group 0.
+/// The bytes that other groups use of an account's or volume's quota. A secondary group stores only
+/// their sum, under group 0.
 pub(crate) type UsedElsewhereRow = BTreeMap<OmGroupId, u64>;
 
 /// Returns all groups. Only group 0 has this list.
@@ -41,7 +44,7 @@ pub(crate) fn unassign_volume(groups: &mut GroupRecords, volume: &VolumeName) {
     }
 }
 
-/// Takes a deleted volume away from its group.
+/// Removes the group assignment of a deleted volume.
 pub(crate) fn forget_volume(txn: &mut Txn, volume: &VolumeName) -> Result<(), StateError> {
     let Some(mut groups) = txn.row(META, META_GROUPS)? else { return Ok(()) };
     unassign_volume(&mut groups, volume);
@@ -57,13 +60,13 @@ pub(crate) fn note_settings_changed(txn: &mut Txn) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Returns the hash of the names, ids and owners of a further group's buckets. That group and the
-/// directory have the same one if they agree.
+/// Returns a hash of the names, ids and owners of a secondary group's buckets. The group and the
+/// directory in group 0 each maintain it, and equal hashes show that they agree.
 pub(crate) fn directory_hash(rows: &impl Rows, group: OmGroupId) -> Result<u64, StoreError> {
     Ok(rows.row(META, &[META_DIRECTORY_HASH, &[group.0]].concat())?.unwrap_or(0))
 }
 
-/// Notes that a row of `bucket` has come or gone.
+/// Updates the directory hash or the settings version after a row of `bucket` was added or removed.
 pub(crate) fn note_bucket(
     txn: &mut Txn,
     row_key: &[u8],

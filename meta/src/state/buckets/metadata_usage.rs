@@ -1,19 +1,21 @@
-//! Bounds what an account with a quota of bytes makes OM store beside its keys.
+//! Charges the metadata of buckets and IAM entities to the account's byte quota.
 //!
-//! Each IAM entity and each bucket has a *footprint*: the bytes of its rows. That of a bucket
-//! includes its documents and the rows of its multipart uploads and their short parts. An account
-//! has the sum of them. Whatever exceeds [`METADATA_FREE_BYTES`] counts towards its quota,
-//! like the bytes of objects.
+//! Without this, an account with a small quota could fill the metadata disk with policies, users
+//! and unfinished uploads. So the size of each entity and bucket is tracked in `METADATA_USAGE`
+//! (stored as `footprint`). A bucket's size includes its configuration documents and the rows of
+//! its multipart uploads and their small parts. The account's total beyond [`METADATA_FREE_BYTES`]
+//! counts towards its quota, like object data.
 //!
-//! A change that adds no bytes always passes. But access is also taken away by adding a denial, so
-//! there is space that only such *revocations* can use. The account has a reserve for them. Each
-//! entity and bucket also pays in advance for a little space of its own, which no change of another
-//! one can use up.
+//! A change that adds no bytes always succeeds. But revoking access can add bytes, as a new `Deny`
+//! statement does, and an attacker with a stolen access key must not be able to prevent that by
+//! filling the quota. A *revocation* that exceeds the quota can therefore use two reserves: first
+//! one that the whole account shares, and then a small one of the entity or bucket itself. The
+//! latter is charged at creation, and changes to other resources cannot exhaust it.
 //!
-//! Invariant: the footprint of an account is the sum of those of its entities and buckets. Legacy
-//! rows from before the table `footprint` existed are not counted.
+//! Invariant: an account's metadata usage is the sum of that of its entities and buckets. Rows that
+//! predate the table are not counted.
 //!
-//! Not here: the counters of objects (see `usage`), journals (see `journal`).
+//! Objects are counted in `usage`, and journals are limited by `workers::journal_quota`.
 
 use store::{Rows, StoreError};
 use wire::ids::BucketId;
@@ -26,13 +28,13 @@ use crate::state::{RowsExt, StateError, Txn};
 
 /// Size in bytes of an account's reserve for revocations.
 const RESERVE_BYTES: u64 = 512 << 10;
-/// Size in bytes of the space for revocations that each entity and bucket has. It takes several
-/// short denials.
+/// Size in bytes of each entity's and bucket's own reserve for revocations. It fits several short
+/// denials.
 const OWN_RESERVE_BYTES: u64 = 1024;
 /// Size in bytes of the row keys and the small rows that come with an entity, bucket or upload.
 pub(crate) const OVERHEAD_BYTES: usize = 256;
 
-/// What has a footprint.
+/// A resource whose metadata is charged to an account.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Resource<'a> {
     /// The entity with this unique id.
@@ -49,7 +51,7 @@ impl Resource<'_> {
     }
 }
 
-/// Why a footprint changes. It decides which space the change may use.
+/// Why a metadata usage changes. It decides which space the change may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Ordinary,
@@ -85,8 +87,8 @@ pub(crate) fn resize(
     grow(txn, account, resource, (new - old) as u64, purpose, OWN_RESERVE_BYTES)
 }
 
-/// Counts `added` bytes within the quota, or else within a reserve. `own_reserve` is the size of the
-/// resource's.
+/// Charges `added` bytes to the quota or, for a revocation that exceeds it, to a reserve.
+/// `own_reserve` is the size of the resource's own reserve.
 fn grow(
     txn: &mut Txn<'_, '_>,
     account: &UserId,
@@ -112,7 +114,7 @@ fn grow(
     Ok(store(txn, account, resource, before, row)?)
 }
 
-/// Like [`resize`], for a change that is never refused.
+/// Like [`resize`], for a change that is never rejected.
 fn adjust(
     txn: &mut Txn<'_, '_>,
     account: &UserId,
@@ -143,7 +145,7 @@ pub(crate) fn resize_bucket(
     resize(txn, &owner, Resource::Bucket(bucket), sizes, purpose)
 }
 
-/// Like [`resize_bucket`], for a change that is never refused.
+/// Like [`resize_bucket`], for a change that is never rejected.
 pub(crate) fn adjust_bucket(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -153,7 +155,7 @@ pub(crate) fn adjust_bucket(
     adjust(txn, &owner, Resource::Bucket(bucket), sizes)
 }
 
-/// Takes an entity or bucket out of its account's footprint. Returns its own.
+/// Subtracts an entity or bucket from its account's metadata usage, and returns its row.
 pub(crate) fn remove(
     txn: &mut Txn<'_, '_>,
     account: &UserId,
@@ -164,7 +166,7 @@ pub(crate) fn remove(
     Ok(row)
 }
 
-/// Moves the footprint of a bucket to another account, even beyond its quota.
+/// Moves the metadata usage of a bucket to another account, even beyond its quota.
 pub(crate) fn transfer(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -189,7 +191,7 @@ fn owner_of(txn: &Txn<'_, '_>, bucket: BucketId) -> Result<Option<UserId>, Store
     Ok(txn.row::<BucketRow>(BUCKET, &row_key)?.map(|row| row.owner.id))
 }
 
-/// Returns the bytes of an account's footprint that count towards its quota.
+/// Returns the bytes of an account's metadata usage that count towards its quota.
 pub(crate) fn charged_bytes(rows: &impl Rows, account: &UserId) -> Result<u64, StoreError> {
     Ok(read(rows, &account_usage_key(account))?.bytes.saturating_sub(METADATA_FREE_BYTES))
 }
@@ -198,7 +200,7 @@ fn read(rows: &impl Rows, row_key: &[u8]) -> Result<FootprintRow, StoreError> {
     Ok(rows.row(METADATA_USAGE, row_key)?.unwrap_or_default())
 }
 
-/// Refuses `added` bytes if they would take the account beyond its quota.
+/// Rejects `added` bytes if they would take the account beyond its quota.
 fn check(txn: &Txn<'_, '_>, account: &UserId, added: u64) -> Result<(), StateError> {
     let Some(limit) = usage::account_quota(txn, account)?.bytes else { return Ok(()) };
     let row_key = account_usage_key(account);
@@ -213,7 +215,7 @@ fn check(txn: &Txn<'_, '_>, account: &UserId, added: u64) -> Result<(), StateErr
     Err(Rejection::QuotaExceeded { of, unit, limit, wanted }.into())
 }
 
-/// Writes the footprint of a resource, which was `before`, and that of its account.
+/// Writes the metadata usage of a resource, which was `before`, and that of its account.
 fn store(
     txn: &mut Txn<'_, '_>,
     account: &UserId,

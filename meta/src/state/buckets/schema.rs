@@ -22,7 +22,7 @@ pub(crate) const VOLUME: Table = Table::new(1, "volume");
 pub(crate) const BUCKET: Table = Table::new(2, "bucket");
 /// owner (length first), bucket -> nothing. With an empty bucket name: the number of buckets.
 pub(crate) const OWNER: Table = Table::new(3, "owner");
-/// 'b', bucket id | 'v', volume | 'u', upload id -> [`UsageRow`].
+/// 'a', canonical id | 'b', bucket id | 'v', volume | 'u', upload id -> [`UsageRow`].
 pub(crate) const USAGE: Table = Table::new(4, "usage");
 
 /// bucket id -> volume, 0, name.
@@ -48,7 +48,6 @@ pub(crate) const SNAPSHOT_COUNT: Table = Table::new(42, "snapshot_count").since(
 /// The row key of an account or volume in `usage` -> the bytes that other OM groups use of it.
 pub(crate) const USED_ELSEWHERE: Table = Table::new(43, "used_elsewhere").since(FeatureLevel::V0_4);
 
-/// A volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VolumeRow {
     pub(crate) owner: UserId,
@@ -67,7 +66,7 @@ pub(crate) struct BucketRow {
     pub(crate) owner: UserInfo,
     pub(crate) created_ms: UnixMs,
     pub(crate) location: String,
-    /// Counts changes of this row that callers must know.
+    /// Incremented by each change that invalidates gateway caches.
     pub(crate) config_version: u64,
     /// Replication of new keys. None means the cluster's default.
     #[serde(default)]
@@ -78,15 +77,14 @@ pub(crate) struct BucketRow {
     /// own.
     #[serde(default)]
     pub(crate) source: Option<(VolumeName, BucketName)>,
-    /// What was set on it.
     #[serde(default)]
     pub(crate) settings: BucketSettings,
-    /// Gateways do not know this, so it changes without `config_version`.
+    /// Gateways do not cache this, so it changes without a new `config_version`.
     #[serde(default)]
     pub(crate) snapshots: BucketSnapshots,
 }
 
-/// Leaves out defaults at the end, so that the bytes are the same as from former versions.
+/// Omits trailing defaults, so that the encoding matches that of older releases.
 impl Serialize for BucketRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let has_snapshots = self.snapshots != BucketSnapshots::default();
@@ -115,7 +113,7 @@ impl Serialize for BucketRow {
 /// What every call about a bucket must know of its snapshots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BucketSnapshots {
-    /// The snapshot under which the rows of changing keys are saved.
+    /// The snapshot under whose id new preimages are saved.
     pub(crate) newest: Option<SnapshotId>,
     /// Whether no key has changed since the newest scheduled snapshot.
     pub(crate) is_unchanged: bool,
@@ -123,22 +121,21 @@ pub(crate) struct BucketSnapshots {
     pub(crate) shown: Option<SnapshotId>,
 }
 
-/// A snapshot of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotRow {
     pub(crate) info: SnapshotInfo,
     /// The time from which its age counts. It is later than its date if the clock was behind.
     pub(crate) aged_from_ms: UnixMs,
-    /// The account in whose limit it counts, if it is a manual one.
+    /// The account whose snapshot limit it counts towards, if it is a manual snapshot.
     pub(crate) counted_for: Option<UserId>,
-    /// It does not expire before this time, because somebody is about to use it.
+    /// It does not expire before this time, because it is reserved for a rollback or clone.
     pub(crate) kept_until_ms: UnixMs,
 }
 
-/// The progress of the search for a bucket's saved rows that no snapshot reads.
+/// The progress of a bucket's sweep (see `snapshots::sweep`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SweepRow {
-    /// The row key in `past` at which it continues.
+    /// The row key in `PREIMAGE` at which it continues.
     pub(crate) from: ByteBuf,
     /// Whether another pass must follow, because a snapshot was deleted during this one.
     pub(crate) repeats: bool,
@@ -167,8 +164,8 @@ impl BucketRow {
         }
     }
 
-    /// Returns whether it is a link to a bucket, and not to a snapshot. Group 0 has these, and the
-    /// others have copies.
+    /// Whether it is a link to a bucket, as opposed to a snapshot. Group 0 owns such links, and the
+    /// other groups have copies.
     pub(crate) const fn is_operators_link(&self) -> bool {
         self.source.is_some() && self.snapshots.shown.is_none()
     }
@@ -204,15 +201,15 @@ pub(crate) struct UsageRow {
     pub(crate) versions: VersionUsage,
     #[serde(default)]
     pub(crate) uploads: UploadUsage,
-    /// The bytes of the writes that saved rows hold, and no version in their bucket does.
+    /// Total size of the writes that the bucket's preimages refer to, but none of its versions.
     #[serde(default)]
     pub(crate) snapshot_bytes: i64,
-    /// The number of objects that snapshots have saved, see `past::is_counted`.
+    /// The number of objects in preimages. See `objects::preimage::is_counted`.
     #[serde(default)]
     pub(crate) saved_objects: i64,
 }
 
-/// Leaves out groups of zeros at the end, so that the bytes are the same as from former versions.
+/// Omits trailing zero counters, so that the encoding matches that of older releases.
 impl Serialize for UsageRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { keys, bytes, versions, uploads, snapshot_bytes, saved_objects } = *self;
@@ -309,7 +306,7 @@ impl UsageRow {
     }
 }
 
-/// What an account, a bucket or an entity makes OM store beside keys.
+/// The metadata usage of an account, bucket or IAM entity, excluding its objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FootprintRow {
     pub(crate) bytes: u64,
@@ -319,7 +316,6 @@ pub(crate) struct FootprintRow {
     pub(crate) shared_used: u64,
 }
 
-/// Row key of a bucket.
 pub(crate) fn bucket_row_key(volume: &str, name: &str) -> Vec<u8> {
     [volume.as_bytes(), &[0], name.as_bytes()].concat()
 }
@@ -337,12 +333,11 @@ pub(crate) fn owner_row_key(owner: &UserId, bucket: &str) -> Vec<u8> {
     [&length.to_be_bytes(), owner.0.as_bytes(), bucket.as_bytes()].concat()
 }
 
-/// Row key of a document.
 pub(crate) fn document_row_key(bucket: BucketId, kind: &ConfigKind) -> Vec<u8> {
     [&bucket.to_be_bytes(), kind.as_str().as_bytes()].concat()
 }
 
-/// Returns the snapshot that a row key of `past` or `snapshot` names.
+/// Returns the snapshot id in a row key of `PREIMAGE` or `SNAPSHOT`.
 pub(crate) fn snapshot_of_row_key(row_key: &[u8]) -> SnapshotId {
     SnapshotId(row_key.last_chunk().map_or(0, |id| u64::from_be_bytes(*id)))
 }

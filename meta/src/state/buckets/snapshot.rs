@@ -1,8 +1,8 @@
-//! The rows of snapshots: finding, taking and removing them. Each of these writes a few rows,
-//! whatever the size of the bucket.
+//! The catalog of a bucket's snapshots: finding, adding and removing them.
 //!
-//! Not here: what snapshots show (see `preimage`), the commands (see `snapshot_change` and
-//! `snapshot_schedule`).
+//! Adding or removing a snapshot writes only a few rows, whatever the size of the bucket. The
+//! contents are preserved later, as keys change (see `objects::preimage`), and are reclaimed in the
+//! background (see `snapshots::sweep`). The commands are in `state::snapshots`.
 
 use store::{Rows, StoreError};
 use wire::clock::UnixMs;
@@ -119,7 +119,7 @@ pub(crate) fn reserve(
     txn.put(SNAPSHOT, &pair(bucket.0, id.0), &SnapshotRow { kept_until_ms, ..row })
 }
 
-/// Deletes the row of a snapshot, and has the saved rows dropped that only it has read.
+/// Deletes the row of a snapshot, and schedules a sweep for the preimages that only it needed.
 pub(crate) fn remove(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -146,8 +146,8 @@ pub(crate) fn remove(
     }
 }
 
-/// Ends the schedule of a bucket that is being deleted, and removes the snapshots that it took.
-/// Fails if there are other snapshots or links, or if the caller may not do this.
+/// Removes the schedule and the scheduled snapshots of a bucket that is being deleted. Fails if it
+/// has other snapshots or links, or if there is something to remove and `is_permitted` is false.
 pub(crate) fn end_all(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -163,7 +163,7 @@ pub(crate) fn end_all(
         remove(txn, bucket.id, entry)?;
     }
 
-    // The sweep will no longer know the bucket's volume and account.
+    // Subtract the usage now, because the sweep cannot find a deleted bucket's volume and account.
     if txn.contains(SWEEP, &bucket.id.to_be_bytes())? {
         forget_bytes(txn, bucket)?;
     }

@@ -1,11 +1,10 @@
-//! What unfinished uploads count for quotas: one key each, and the bytes of their parts.
+//! Quota accounting for unfinished multipart uploads. Each counts as one key, plus the bytes of its
+//! parts.
 //!
-//! Each upload has a row in `usage` with its share of the counters, so that its end need not read
-//! its parts.
+//! Each upload has its own row in `usage`, so that completing or aborting it can subtract its share
+//! without reading its parts.
 //!
 //! Invariant: the upload counters of a bucket are the sum of the rows of its uploads.
-//!
-//! Not here: the uploads themselves (see `multipart`), the comparison with quotas (see `usage`).
 
 use store::StoreError;
 use wire::ids::WriteId;

@@ -1,15 +1,15 @@
-//! Counters of buckets, volumes and accounts, written once per apply batch. An account has them only
-//! while it has a quota of bytes, or in a further OM group, which reports them.
+//! Usage counters of buckets, volumes and accounts, and the quota checks that use them.
 //!
-//! Otherwise every command would rewrite the counters of a busy bucket. The changes of a batch are
-//! kept in memory, and reach their rows in the same transaction as the commands that caused them.
+//! If each command updated the counters directly, a busy bucket's rows would be rewritten for every
+//! PUT. Commands therefore accumulate deltas in memory. These are written once per apply batch, in
+//! the same transaction as the commands that caused them.
 //!
-//! A row with only zeros is deleted, so that deleted buckets and volumes leave nothing behind.
+//! Replicas can split the log into batches differently. Quota checks therefore add the pending
+//! deltas to the stored rows, so that every replica reaches the same decision.
 //!
-//! Quotas are checked against the rows and the changes in memory together, so that the result does
-//! not depend on how commands are grouped into batches.
-//!
-//! Not here: the quotas themselves (in the rows of buckets, volumes and accounts).
+//! In group 0, an account has counters only while it has a byte quota. Other OM groups always keep
+//! them, to report them to group 0. A row of zeros is deleted, so deleted buckets and volumes leave
+//! nothing behind. The limits themselves are in the rows of the buckets, volumes and accounts.
 
 use std::collections::BTreeMap;
 
@@ -26,12 +26,12 @@ use crate::state::credentials::schema::{ACCESS, ACCESS_ACCOUNT, AccountRow, acce
 use crate::state::encoding::{decode, encode};
 use crate::state::{Bucket, RowsExt, StateError, Txn};
 
-/// Number of bytes of an account's footprint that do not count towards its quota. So an account
-/// that is full of objects can still have about a thousand users and buckets.
+/// Number of bytes of an account's metadata usage that do not count towards its quota. So an
+/// account that is full of objects can still have about a thousand users and buckets.
 pub(crate) const METADATA_FREE_BYTES: u64 = 3 << 19;
 
-/// An account may have one object, version or delete marker for every so many bytes of its quota.
-/// Otherwise empty objects could fill the metadata's disk for everybody.
+/// An account may have one object, version or delete marker per this many bytes of quota. Otherwise
+/// one account could fill the shared metadata disk with empty objects.
 const QUOTA_BYTES_PER_ROW: u64 = 1024;
 /// Number of these rows that an account may have in addition, however small its quota is.
 pub(crate) const FREE_ROWS: u64 = 4096;
@@ -66,7 +66,7 @@ pub(crate) fn account_quota(
     Ok(row.unwrap_or_default().quota)
 }
 
-/// Returns what messages about a quota call an account.
+/// Returns the name of an account for use in quota errors.
 pub(crate) fn account_name(account: &UserId) -> String {
     format!("account {}", account_id(&account.0))
 }
@@ -117,9 +117,8 @@ pub(crate) fn read(rows: &impl Rows, row_key: &[u8]) -> Result<UsageRow, StoreEr
     Ok(rows.row(USAGE, row_key)?.unwrap_or_default())
 }
 
-/// Refuses a change that would exceed a quota of the bucket, its volume or its account. A command
-/// that adds neither keys nor bytes in all always passes, such as the one that makes an object of
-/// an upload.
+/// Rejects a change that would exceed a quota of the bucket, its volume or its account. A command
+/// whose net effect adds neither keys nor bytes always passes, such as the completion of an upload.
 pub(crate) fn check_quota(
     txn: &Txn<'_, '_>,
     bucket: &Bucket,
@@ -135,7 +134,7 @@ pub(crate) fn check_quota(
     check_quota_with(txn, bucket, delta, |row_key| before_command(txn, row_key))
 }
 
-/// Refuses a delete marker for a key that has no visible object, if the account has too many rows.
+/// Rejects a delete marker for a key that has no visible object, if the account has too many rows.
 /// Other markers always pass, so that a full account can be emptied.
 pub(crate) fn check_extra_marker(txn: &Txn<'_, '_>, bucket: &Bucket) -> Result<(), StateError> {
     if txn.ignores_quotas {
@@ -146,7 +145,7 @@ pub(crate) fn check_extra_marker(txn: &Txn<'_, '_>, bucket: &Bucket) -> Result<(
     check_rows(txn, bucket, delta, 1)
 }
 
-/// Refuses a change that would give an account more than `factor` times the rows that its quota of
+/// Rejects a change that would give an account more than `factor` times the rows that its quota of
 /// bytes allows in one OM group, see [`QUOTA_BYTES_PER_ROW`].
 fn check_rows(
     txn: &Txn<'_, '_>,
@@ -166,8 +165,9 @@ fn check_rows(
     Ok(check_limit(factor, of, QuotaUnit::Keys, Some(limit), now, rows(delta))?)
 }
 
-/// Refuses a step of a rollback, once it is made, if it goes beyond twice a quota. That is enough for
-/// a full bucket. Without a bound, repeated rollbacks could add versions without end.
+/// Rejects an already applied step of a rollback if usage would exceed twice a quota. That is
+/// enough to roll back a full bucket, but keeps repeated rollbacks from adding versions
+/// indefinitely.
 pub(crate) fn check_rollback(txn: &Txn<'_, '_>, bucket: &Bucket) -> Result<(), StateError> {
     let delta = txn.usage.of(&bucket_usage_key(bucket.id));
     check_rows(txn, bucket, delta, 2)?;
@@ -184,7 +184,7 @@ pub(crate) fn check_quota_with(
     check_multiple(rows, bucket, delta, 1, current)
 }
 
-/// Refuses a change that would exceed `factor` times a quota. A volume's quota is never multiplied,
+/// Rejects a change that would exceed `factor` times a quota. A volume's quota is never multiplied,
 /// because other accounts share it.
 fn check_multiple(
     rows: &impl Rows,
@@ -309,8 +309,8 @@ fn add_to_row(
     batch.put(USAGE, row_key, &encode(&row))
 }
 
-/// Ignores the error of a damaged row of counters or of the clock, and logs it. The row stays
-/// damaged, but commands on keys continue to work.
+/// Logs and ignores the error if a counter row or the clock row is corrupt. The row stays corrupt,
+/// but commands on objects continue to work.
 pub(crate) fn unless_damaged(outcome: Result<(), StoreError>) -> Result<(), StoreError> {
     match outcome {
         Err(error @ StoreError::Corrupt { .. }) => {

@@ -1,11 +1,9 @@
-//! Volumes are namespaces above buckets. They have an owner and quotas. S3's buckets are in volume
-//! `s3v`, which is created with the first of them.
+//! Volumes: the level of the namespace above buckets, each with an owner and quotas. S3 buckets are
+//! in the volume `s3v`, whose row is created with the first of them.
 //!
-//! A volume's row counts its buckets, so that no scan is needed to check their quota or whether the
-//! volume is empty. Commands may be repeated: creating what already exists with the same settings
-//! succeeds.
-//!
-//! Not here: bytes used (see `usage`), who may do this (operators' listener).
+//! A volume's row counts its buckets, so checking the bucket quota or emptiness needs no scan.
+//! These commands are not deduplicated and may be applied twice, so creating a volume that already
+//! exists with the same settings succeeds.
 
 use std::ops::ControlFlow;
 
@@ -34,7 +32,6 @@ fn get(rows: &impl Rows, name: &VolumeName) -> Result<Option<VolumeRow>, StoreEr
     Ok(row.or_else(|| (name.as_str() == S3_VOLUME).then(fresh)))
 }
 
-/// Returns a volume's quota.
 pub(crate) fn quota(rows: &impl Rows, name: &VolumeName) -> Result<Quota, StoreError> {
     Ok(get(rows, name)?.map(|row| row.quota).unwrap_or_default())
 }
@@ -90,8 +87,8 @@ impl Apply for CreateVolume {
 
 impl DirectCall for CreateVolume {}
 
-/// If more is used than a new quota allows, only changes that use even more
-/// are refused.
+/// A quota may be set below the current usage. Only changes that increase the usage are then
+/// rejected.
 impl Apply for SetVolume {
     type Output = ();
 
@@ -136,7 +133,7 @@ impl Apply for DeleteVolume {
 
 impl DirectCall for DeleteVolume {}
 
-/// Answers `ListVolumes` for one owner or for all.
+/// Handles `ListVolumes` for one owner or for all.
 pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<VolumeInfo>, StoreError> {
     let (table, prefix) = match &request.owner {
         Some(owner) => (VOLUME_OWNER, owner_row_key(owner, "")),

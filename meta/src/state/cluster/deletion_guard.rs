@@ -1,7 +1,7 @@
-//! Reads the marks that keep data from being deleted until an operator has confirmed a restore or a
-//! loss of metadata.
+//! Reads the flags that suspend deletion after metadata may have been lost.
 //!
-//! Not here: setting and clearing them (see `restored`).
+//! Metadata that is older than the data makes newer blocks look like garbage, so nothing may be
+//! reclaimed until an operator confirms the state. `recovery::restored` sets and clears the flags.
 
 use store::{Rows, StoreError};
 use wire::storage::reconcile::OrphanHold;
@@ -11,7 +11,7 @@ use crate::state::cluster::schema::{
     META, META_DOUBT, META_RESTORED, META_RESTORED_HERE, META_SALVAGED,
 };
 
-/// Returns why no orphans may be freed, as far as rows tell.
+/// Returns the reason why orphans must not be freed, if a flag is set.
 pub(crate) fn of_orphans(rows: &impl Rows) -> Result<Option<OrphanHold>, StoreError> {
     if rows.contains(META, META_RESTORED)? {
         return Ok(Some(OrphanHold::Restore));
@@ -22,17 +22,17 @@ pub(crate) fn of_orphans(rows: &impl Rows) -> Result<Option<OrphanHold>, StoreEr
     Ok(rows.contains(META, META_SALVAGED)?.then_some(OrphanHold::Salvage))
 }
 
-/// Returns what has put the metadata in doubt, if anything has.
+/// Returns the reason why the metadata is suspected to be out of date, if it is.
 pub(crate) fn doubt(rows: &impl Rows) -> Result<Option<String>, StoreError> {
     rows.row(META, META_DOUBT)
 }
 
-/// Whether this group's own recovery waits for the confirmation.
+/// Whether this group's own recovery awaits confirmation.
 pub(crate) fn is_restored_here(rows: &impl Rows) -> Result<bool, StoreError> {
     rows.contains(META, META_RESTORED_HERE)
 }
 
-/// Whether a recovery or a doubt waits for the confirmation.
+/// Whether a recovery or a suspected loss of metadata awaits confirmation.
 pub(crate) fn is_restore_unconfirmed(rows: &impl Rows) -> Result<bool, StoreError> {
     Ok(rows.contains(META, META_RESTORED)? || rows.contains(META, META_DOUBT)?)
 }

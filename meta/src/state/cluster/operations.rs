@@ -1,6 +1,7 @@
-//! Rate limits, announced problems and join tokens. Each kind is a small map in one row.
+//! Operational settings: rate limits, announced alerts and join tokens. Each is a small map in one
+//! row.
 //!
-//! They change also on a full disk, because that is when operators need them.
+//! These commands are accepted even on a full disk, because that is when operators need them.
 
 use std::collections::BTreeMap;
 

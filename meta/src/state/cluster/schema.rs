@@ -56,52 +56,54 @@ pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 pub(crate) const META_LIFECYCLE: &[u8] = b"lifecycle";
 /// The number 1 while an operator has paused lifecycle rules.
 pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
-/// `ReconciliationRow`. Without it a pass is due.
+/// `ReconciliationRow`. If it is missing, reconciliation is due.
 pub(crate) const META_RECONCILIATION: &[u8] = b"reconciliation";
 /// The time of a restore, until an operator has confirmed it.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
-/// Like [`META_RESTORED`], but absent in a further group that only follows the recovery of group 0.
+/// Like [`META_RESTORED`], but absent in a secondary group that only follows the recovery of group
+/// 0.
 pub(crate) const META_RESTORED_HERE: &[u8] = b"restored_here";
-/// What has put the metadata in doubt, as a string, until an operator has confirmed it.
+/// Why the metadata is suspected to be out of date, as a string, until an operator confirms it.
 pub(crate) const META_DOUBT: &[u8] = b"doubt";
-/// The time at which OM began anew or its log was truncated, until an operator has confirmed that.
+/// The time at which OM restarted empty or its log was truncated, until an operator confirms that.
 pub(crate) const META_SALVAGED: &[u8] = b"salvaged";
 /// The number of orphans that were freed.
 pub(crate) const META_ORPHANS_FREED: &[u8] = b"orphans_freed";
-/// Row of `meta`: the [`RateLimits`](wire::om::RateLimits).
+/// The [`RateLimits`](wire::om::RateLimits).
 pub(crate) const META_RATE_LIMITS: &[u8] = b"rate_limits";
-/// Row of `meta`: the problems that were announced.
+/// The problems that were announced.
 pub(crate) const META_ALERTS: &[u8] = b"alerts";
-/// Row of `meta`: the [`JoinTokens`](wire::om::JoinTokens).
+/// The [`JoinTokens`](wire::om::JoinTokens).
 pub(crate) const META_JOIN_TOKENS: &[u8] = b"join_tokens";
 /// A `RootKeyRow`.
 pub(crate) const META_ROOT_KEY: &[u8] = b"root_key";
 
 /// In group 0: the [`OmGroupRecord`](wire::om::OmGroupRecord) of each group, once one was changed.
 pub(crate) const META_GROUPS: &[u8] = b"groups";
-/// In group 0: the Raft index of the last change of a setting that further groups copy.
+/// In group 0: the Raft index of the last change of a setting that secondary groups copy.
 pub(crate) const META_SETTINGS_VERSION: &[u8] = b"settings_version";
-/// Followed by the number of a further group: the hash of its buckets.
+/// Followed by the number of a secondary group: the hash of its buckets.
 pub(crate) const META_DIRECTORY_HASH: &[u8] = b"directory_hash";
-/// Followed by the number of a further group: the floor of the latest era that it has reported.
+/// Followed by the number of a secondary group: the `floor` of the latest era that it has reported.
+/// Each recovery starts a new era with a higher value.
 pub(crate) const META_GROUP_ERA: &[u8] = b"group_era";
-/// In a further group: the [`StoreState`](wire::om::StoreState) whose settings it has copied.
+/// In a secondary group: the [`StoreState`](wire::om::StoreState) whose settings it has copied.
 pub(crate) const META_COPIED: &[u8] = b"copied";
-/// In a further group: the highest id of a bucket that it has used or given back.
+/// In a secondary group: the highest id of a bucket that it has used or given back.
 pub(crate) const META_LAST_RESERVATION: &[u8] = b"last_reservation";
 
-/// The queue of work that is done at once.
+/// The queue of work that is due immediately.
 pub(crate) const WORK_NOW: u8 = 0;
-/// The queue of work that waits for the delete grace, because readers may still page through its
-/// block lists.
+/// The queue of work that waits for the deletion grace period, because readers may still page
+/// through its block lists.
 pub(crate) const WORK_AFTER_GRACE: u8 = 1;
 
-/// What the applied commands have said about the time.
+/// The state of the replicated clock (see `time`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClockRow {
     /// The latest time of any command. It never goes back, because it orders versions.
     pub(crate) order_ms: UnixMs,
-    /// No command is dated earlier.
+    /// Lower bound on the time of all later commands.
     pub(crate) floor_ms: UnixMs,
     /// The latest time of any command since an operator confirmed the time.
     pub(crate) seen_ms: UnixMs,
@@ -113,7 +115,7 @@ pub(crate) struct DefaultsRow {
     /// Replication of new keys.
     pub(crate) replication: Replication,
     /// Counts changes. It is added to every bucket's own `config_version`, so that callers that
-    /// know the old default are refused.
+    /// know the old default are rejected.
     pub(crate) version: u64,
     /// Whether the store is closed after a recovery. Every request reads this row anyway.
     #[serde(default)]
@@ -123,7 +125,7 @@ pub(crate) struct DefaultsRow {
     pub(crate) group: OmGroupId,
 }
 
-/// Leaves out the defaults at the end. The state hash depends on that.
+/// Omits trailing defaults. The state hash depends on this encoding.
 impl Serialize for DefaultsRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { replication, version, is_closed, group } = *self;
@@ -152,9 +154,9 @@ pub(crate) struct SessionRow {
     #[serde(with = "serde_bytes")]
     pub(crate) nonce: [u8; 16],
     pub(crate) opened_ms: UnixMs,
-    /// Whether the session has ended. It then refuses commands, and its loans are taken back.
+    /// Whether the session has ended. Its commands are then rejected, and its loans reclaimed.
     pub(crate) is_ended: bool,
-    /// Commands with a lower sequence number are refused, because their replies were dropped.
+    /// Commands with a lower sequence number are rejected, because their replies were dropped.
     pub(crate) low_water: u64,
     /// The address at which other nodes reach the gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,75 +175,49 @@ pub(crate) struct WorkRow {
 pub(crate) enum Work {
     /// Drop a write's references to these blocks.
     Release {
-        /// The write.
         write_id: WriteId,
         /// The blocks that are left.
         blocks: Vec<BlockId>,
     },
-    /// Drop a write's references to the blocks of its `layout` rows, and the rows. Legacy work:
-    /// no command queues it.
-    Layout {
-        /// The write.
-        write_id: WriteId,
-    },
+    /// Drop a write's references to the blocks in its `layout` rows, and delete the rows. Only
+    /// older releases queued this.
+    Layout { write_id: WriteId },
     /// Free ids that left their loan without a commit.
     Free {
-        /// Their container.
         container: ContainerId,
         /// Runs of (first id, count).
         runs: Vec<(LocalId, u16)>,
     },
     /// Drop the part rows of an upload, and the references to the blocks of unused parts.
     Parts {
-        /// The upload.
         upload: WriteId,
         /// Parts that Complete used, as runs of (first number, count).
         used: Vec<(u32, u32)>,
     },
     /// Drop all uploads of a deleted bucket.
-    Uploads {
-        /// The bucket.
-        bucket: BucketId,
-    },
+    Uploads { bucket: BucketId },
     /// Reclaim the loans of an ended session, then drop its rows.
-    Session {
-        /// The session.
-        session: SessionId,
-    },
+    Session { session: SessionId },
     /// Drop the changes that a journal no longer has.
     Changes {
-        /// The bucket.
         bucket: BucketId,
         /// The first sequence number that stays.
         before: u64,
     },
     /// Drop the failures of a subscription that is gone.
-    Failures {
-        /// The subscription.
-        subscription: SubscriptionId,
-    },
+    Failures { subscription: SubscriptionId },
     /// Trim a journal that has lost a subscription.
-    Journal {
-        /// The bucket.
-        bucket: BucketId,
-    },
+    Journal { bucket: BucketId },
     /// Drop a write's references to the blocks of its `layout` rows, then queue `DropLayout`.
     ReleaseLayout {
-        /// The write.
         write_id: WriteId,
-        /// The first byte of the blocks that are left.
+        /// The byte offset of the first block that is not released yet.
         from: u64,
     },
     /// Drop the `layout` rows of a write whose blocks are released.
-    DropLayout {
-        /// The write.
-        write_id: WriteId,
-    },
-    /// Drop the saved rows of a bucket that no snapshot reads.
-    Sweep {
-        /// The bucket.
-        bucket: BucketId,
-    },
+    DropLayout { write_id: WriteId },
+    /// Drop the preimages of a bucket that no snapshot reads.
+    Sweep { bucket: BucketId },
 }
 
 /// Row key of queued work.

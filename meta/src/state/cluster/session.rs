@@ -1,15 +1,12 @@
-//! Sessions of gateways. Each command of a session takes effect once, and a repeat gets the same
-//! reply.
+//! Opens and ends gateway sessions.
 //!
-//! The reply to a command is stored in a `request` row until the session acknowledges it. Replies
-//! are dropped in steps, when enough of them are acknowledged. So a command writes one row and
-//! drops one on average, and the session's row is written once per step. Commands below the
-//! acknowledged number are refused, because nobody waits for their reply any more.
+//! A session owns what a gateway has in flight: its loans of block ids, its staged blocks, and the
+//! stored replies that deduplicate its commands (see `state::dedup`). The leader's
+//! `workers::reclaim` ends a session whose gateway has been silent for too long.
 //!
-//! One command ends a session and makes OM refuse all its later commits. The queue then takes the
-//! loans back piece by piece.
-//!
-//! Not here: when a session is silent for too long (leader memory, see `workers`).
+//! That gateway may only be slow, so ending the session must fence it before anything is reclaimed.
+//! `EndSession` sets one flag, which atomically rejects all later commands of the session. The work
+//! queue then reclaims its resources in bounded steps.
 
 use std::ops::ControlFlow;
 
@@ -24,7 +21,7 @@ use crate::state::cluster::schema::{REQUEST, SESSION, SESSION_NONCE, SessionRow,
 use crate::state::cluster::work_queue;
 use crate::state::{RowsExt, StateError, Txn};
 
-/// Begin a session.
+/// Opens a session, or returns the live one that was opened with the same nonce.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OpenSession {
     #[serde(with = "serde_bytes")]
@@ -33,7 +30,6 @@ pub(crate) struct OpenSession {
     pub(crate) gateway: Option<HostPort>,
 }
 
-/// Opens a session, or returns the one that was opened with this nonce.
 impl Apply for OpenSession {
     type Output = SessionId;
     // A gateway cannot delete anything without a session.
@@ -81,13 +77,12 @@ pub(crate) fn id_of(row_key: &[u8]) -> Option<SessionId> {
     Some(SessionId(u64::from_be_bytes(row_key.try_into().ok()?)))
 }
 
-/// End a session. Its later commands are refused.
+/// Ends a session: rejects its later commands, and queues the cleanup of its resources.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndSession {
     pub(crate) session: SessionId,
 }
 
-/// Ends a session: refuses its later commands, and queues the return of its loans.
 impl Apply for EndSession {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;

@@ -1,13 +1,18 @@
-//! The time of a command (docs/design/0020-time.md).
+//! The time of a command (docs/design/namespace.md#time).
 //!
-//! It is the proposer's wall clock, but not below a floor. Only times that the leader believed
-//! raise the floor. So a clock that was ahead leaves no trace in later dates, and a clock in 1970
-//! makes no object that has already expired.
+//! `apply` must not read a clock, so each command carries its proposer's wall clock, which can be
+//! wrong. Using it unchecked would let a clock in 1970 create objects that have already expired.
+//! Using the maximum of all times so far would let one clock that is a year ahead freeze the time
+//! for a year.
 //!
-//! Invariant: the time that orders versions never goes back, even when an operator resets the
-//! floor.
+//! A command's time is therefore its wall clock, but not below a stored lower bound, `floor_ms`.
+//! Only times that the leader trusts raise this bound (see `crate::lock_clock`), so a clock that
+//! was ahead does not affect later timestamps. An operator can reset the bound with `ConfirmTime`.
 //!
-//! Not here: which times the leader believes (see `lock_clock`).
+//! Versions must sort in commit order even when timestamps go back. They are ordered by a separate
+//! value, `order_ms`, the maximum of all command times.
+//!
+//! Invariant: `order_ms` never decreases, even when an operator resets the lower bound.
 
 use consensus::Priority;
 use serde::{Deserialize, Serialize};
@@ -19,13 +24,13 @@ use crate::state::cluster::schema::ClockRow;
 use crate::state::{StateError, Txn};
 
 impl ClockRow {
-    /// Takes in the stamp of the next command, and returns the command's time.
+    /// Advances the clock for the next command, and returns that command's time.
     pub(crate) fn advance(&mut self, stamp: Stamp) -> UnixMs {
         let (Self { order_ms, floor_ms, seen_ms }, floors) = (*self, stamp.floors);
         let floor_ms = floor_ms.max(floors.time_ms);
-        // The floor lags by every downtime that nobody has confirmed. While the clock is known to
-        // be far behind, the latest date counts, or a new retention could be over as soon as the
-        // clock is right.
+        // The lower bound lags by all unconfirmed downtime. So while the wall clock is known to be
+        // far behind, use the latest time seen. Otherwise a new retention could expire as soon as
+        // the clock is corrected.
         let is_far_behind = floors.retention_ms > 0 && floors.time_ms >= floors.retention_ms;
         let now_ms =
             stamp.wall_ms.max(if is_far_behind { floor_ms.max(seen_ms) } else { floor_ms });
@@ -49,8 +54,8 @@ impl Apply for ConfirmTime {
     }
 }
 
-/// Says which rows have waited long enough. The index covers rows that a wrong clock dated in the
-/// future.
+/// Selects the queued rows that have waited long enough. The index covers rows that a wrong clock
+/// dated in the future, which would otherwise block the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cutoff {
     /// The rows that are dated before this time.
@@ -89,8 +94,8 @@ impl Stamp {
     }
 }
 
-/// Times that the proposer believes to have passed, whatever a wall clock says. Zero if it names
-/// none.
+/// Times that the proposer trusts to have passed, regardless of its wall clock. Zero means no
+/// bound.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Floors {
     /// Neither this command nor a later one is dated earlier.

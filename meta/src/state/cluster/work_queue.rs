@@ -1,6 +1,4 @@
-//! Adds work to the queue.
-//!
-//! Not here: doing it (see `work`).
+//! Queues work that is too large for one command. `state::work` executes it in bounded steps.
 
 use store::StoreError;
 
@@ -9,12 +7,12 @@ use crate::state::cluster::schema::{
     WORK, WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, work_row_key,
 };
 
-/// Queues work that can be done at once.
+/// Queues work that is due immediately.
 pub(crate) fn queue(txn: &mut Txn<'_, '_>, work: Work) -> Result<(), StoreError> {
     queue_in(txn, WORK_NOW, work)
 }
 
-/// Queues work that must wait for the delete grace.
+/// Queues work that must wait for the deletion grace period.
 pub(crate) fn queue_after_grace(txn: &mut Txn<'_, '_>, work: Work) -> Result<(), StoreError> {
     queue_in(txn, WORK_AFTER_GRACE, work)
 }

@@ -1,11 +1,17 @@
-//! The names of accounts, and access keys. Secrets are encrypted under the cluster key.
+//! Account names and access keys, and the check that a gateway's cached credentials are current.
+//! Secrets are stored encrypted under the cluster key (see `crate::seal`).
 //!
-//! `access_version` counts all changes, and each row has the count of its own last change. Gateways
-//! cache access keys together with the count at which they read them, and every call contains both.
-//! So [`check`] refuses only callers whose access key or user has changed since.
+//! Gateways cache credentials, but a revoked key must stop working immediately, so a cache with an
+//! expiry time is not enough. `access_version` is a cluster-wide counter of credential changes, and
+//! each row records its value at the row's last change. A call for an S3 request carries the
+//! caller's access key and the version at which the gateway read it.
 //!
-//! Not here: IAM users and the keys that calls create (see `iam`), sealing (see `seal`), permission
-//! (gateways decide it).
+//! Usually that is the current version, and [`check`] reads nothing. Otherwise it reads the rows
+//! that the credentials depend on. For example, a key that was cached at version 7 is still
+//! accepted at version 9 if its rows last changed at 5. One user's change thus does not invalidate
+//! other users' cached credentials.
+//!
+//! IAM users and the keys that are created through the API are managed in `iam`.
 
 use std::ops::ControlFlow;
 
@@ -28,8 +34,8 @@ use crate::state::{ClusterSettings, RowsExt, StateError, Txn, end_of};
 /// Maximum number of access keys that one command drops.
 const DROPPED_MAX: usize = 400;
 
-/// A row on which a gateway's cached credentials depend. A call names either one plain access key,
-/// or a list of these, each of which begins with a zero byte.
+/// A row on which a gateway's cached credentials depend. A call carries either one plain access
+/// key, or a list of dependencies, each of which starts with a zero byte.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Dependency<'a> {
     /// The key of a root, together with the names of its account.
@@ -76,7 +82,7 @@ fn last_change(rows: &impl Rows, dependencies: &str) -> Result<Option<u64>, Stat
     Ok(Some(last))
 }
 
-/// Refuses a call as stale if the access key that it relies on, or its user, has changed since
+/// Rejects a call as stale if the access key that it relies on, or its user, has changed since
 /// `access_version`.
 pub(crate) fn check(
     rows: &impl Rows,
@@ -85,7 +91,7 @@ pub(crate) fn check(
     access_version: u64,
 ) -> Result<(), StateError> {
     let is_unchanged = match access_key {
-        // The leader of a further group has had group 0 check it.
+        // The leader of a secondary group has already checked this with group 0.
         _ if !current.defaults.group.is_first() => true,
         // An anonymous request, or a command of an older version, which named no key. Any change
         // makes the latter stale.
@@ -104,8 +110,8 @@ pub(crate) fn check(
     }
 }
 
-/// Like [`check`], for a call about a bucket. A closed store refuses anonymous ones. Users other than
-/// root are refused when their signature is verified.
+/// Like [`check`], for a call on a bucket. It also rejects anonymous calls while the store is
+/// closed. Users other than root are rejected earlier, when their signature is verified.
 pub(crate) fn check_reader(
     rows: &impl Rows,
     current: ClusterSettings,
@@ -228,7 +234,7 @@ pub(crate) fn newest_configured_key(
     Ok(keys.into_iter().max_by_key(|(_, row)| row.access_version))
 }
 
-/// Create or replace a user and its access key.
+/// Creates or replaces a user and its access key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PutUser {
     pub(crate) user: UserInfo,
@@ -240,8 +246,7 @@ pub(crate) struct PutUser {
     pub(crate) origin: KeyOrigin,
 }
 
-/// Creates or replaces a user and its key. Other keys of the user become stale only if the user
-/// itself changes.
+/// The user's other keys become stale only if the user itself changes.
 impl Apply for PutUser {
     type Output = ();
     // Users must be able to sign in and delete when the disk is full.
@@ -266,8 +271,8 @@ impl Apply for PutUser {
         }
         txn.put(ACCESS, &access_row_key(ACCESS_KEY, &self.access_key), &row)?;
 
-        // A node that joins receives the root credentials. So a token that was made with the old
-        // password would reveal the new one.
+        // A joining node receives the root credentials, so a join token that was created with the
+        // old password would reveal the new one.
         if txn.level >= FeatureLevel::V0_5 {
             txn.delete(META, META_JOIN_TOKENS)?;
         }
@@ -275,7 +280,7 @@ impl Apply for PutUser {
     }
 }
 
-/// Set root's credentials and their history, and drop the configuration's other access keys.
+/// Sets root's credentials and their history, and drops the other configured access keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetRootKey {
     /// The generation that the leader saw. `None` if it found no usable credentials.
@@ -305,13 +310,12 @@ impl Apply for SetRootKey {
     }
 }
 
-/// Drop the configuration's access keys that are not in this list.
+/// Drops the access keys from the configuration that are not in this list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetainAccessKeys {
     pub(crate) access_keys: Vec<String>,
 }
 
-/// Drops access keys that the configuration no longer names.
 impl Apply for RetainAccessKeys {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -330,7 +334,7 @@ impl Apply for RetainAccessKeys {
     }
 }
 
-/// Counts a change of access, and returns the new count.
+/// Increments the access version and returns the new value.
 pub(crate) fn raise_version(txn: &mut Txn<'_, '_>) -> Result<u64, StoreError> {
     let version = txn.current.access_version + 1;
     txn.put(META, META_ACCESS_VERSION, &version)?;

@@ -1,13 +1,14 @@
-//! Encryption keys. Each has versions: the last one seals new data keys, and each opens those that
-//! it has sealed.
+//! Named encryption keys (KMS keys in AWS), which wrap the data keys of encrypted objects.
 //!
-//! Versions are only added, and a sealed data key names its version by its place in the list.
+//! Rotating a key appends a version. The last version wraps new data keys, and older versions are
+//! kept to unwrap existing ones. A wrapped data key records the position of its version in the
+//! list. The key material is encrypted under the cluster key before it is logged (see
+//! `crate::seal`).
 //!
-//! Objects in other OM groups outlive a restore of group 0, which has the keys. So a recovery adds
-//! every version that it finds in any state, backup or log. Such a version may get another place
-//! than it had, which is why the place is only a hint.
-//!
-//! Not here: their material, which is sealed before the command is logged (see `seal`).
+//! Only group 0 stores these keys, and objects in other OM groups survive when group 0 is restored
+//! from a backup. If the restore lost a recent version, the objects that use it could never be
+//! decrypted. A recovery therefore merges in every version that it finds in any state file, backup
+//! or log. That can change a version's position, so the recorded position is only a hint.
 
 use consensus::PreservedRow;
 use serde::{Deserialize, Serialize};
@@ -28,12 +29,13 @@ const VERSIONS_MAX: usize = 1000;
 /// Maximum number of keys that are listed.
 const LISTED_MAX: usize = 10_000;
 
-/// Returns an encryption key that may open data keys. Its objects stay readable in every bucket.
+/// Returns an enabled key for unwrapping data keys. Its owner is not checked, so its objects stay
+/// readable in every bucket.
 pub(crate) fn get(rows: &impl RowsExt, name: &str) -> Result<EncryptionKeyRow, StateError> {
     usable(name, rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, name))?)
 }
 
-/// Returns the encryption key that may seal a data key.
+/// Returns an enabled key for wrapping a new data key, if the bucket's owner may use it.
 pub(crate) fn for_sealing(
     rows: &impl RowsExt,
     call: &SealDataKey,
@@ -70,7 +72,8 @@ pub(crate) fn is_key_row(table: &str, row_key: &[u8]) -> bool {
 pub(crate) fn added_by(command: &SetEncryptionKey, created_ms: UnixMs) -> Option<PreservedRow> {
     let owner = match command.change {
         EncryptionKeyChange::Create => command.owner.clone(),
-        // If no other source names the owner, the key opens its objects but encrypts for nobody.
+        // If no other source has the owner, the key decrypts existing objects but no account can
+        // encrypt with it.
         EncryptionKeyChange::Rotate => Some(UserId(String::new())),
         EncryptionKeyChange::Disable | EncryptionKeyChange::Enable => return None,
     };
@@ -108,7 +111,7 @@ pub(crate) fn preserve(
     Ok(())
 }
 
-/// Create or change an encryption key.
+/// Creates, rotates, disables or enables an encryption key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetEncryptionKey {
     pub(crate) key: String,

@@ -41,7 +41,6 @@ impl UserRow {
     }
 }
 
-/// An access key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AccessKeyRow {
     pub(crate) user: UserId,
@@ -55,7 +54,7 @@ pub(crate) struct AccessKeyRow {
     /// The access version of its last change.
     #[serde(default)]
     pub(crate) access_version: u64,
-    /// None for a key of the configuration, whose bytes are the same as from former versions.
+    /// `None` for a key from the configuration, whose encoding then matches that of older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) details: Option<KeyDetails>,
 }
@@ -95,7 +94,6 @@ pub(crate) struct IdRow {
     pub(crate) entity: Option<ByteBuf>,
 }
 
-/// An encryption key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EncryptionKeyRow {
     pub(crate) is_enabled: bool,
@@ -135,5 +133,5 @@ pub(crate) const ACCESS_ID: &str = "id";
 pub(crate) const ACCESS_LINK: &str = "link";
 /// See [`ACCESS_USER`].
 pub(crate) const ACCESS_USED: &str = "used";
-/// The user or role that had a name when the store reached feature level 5, and has given it up.
+/// The user or role that had a name when the store reached feature level 5, and no longer has it.
 pub(crate) const ACCESS_FORMER: &str = "former";

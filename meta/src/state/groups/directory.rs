@@ -1,14 +1,24 @@
-//! The directory of group 0, and how a further group creates a bucket with a name from it.
+//! The directory of bucket names in group 0, and the creation of buckets in the other (secondary)
+//! OM groups.
 //!
-//! An entry is a row of `bucket` whose id names another group. So it takes its name, is listed, and
-//! counts for its owner and volume like any bucket.
+//! Bucket names must be unique across groups, but no command spans two Raft logs. So a secondary
+//! group first reserves the name in group 0 (`ReserveName`), and then creates the bucket in its own
+//! log (`CreateReserved`). The reservation is a *directory entry*: a row of `bucket` whose id
+//! belongs to another group. It occupies the name, is listed, and counts for its owner and volume
+//! like any bucket.
+//!
+//! A crash between the two steps leaves an entry without a bucket. Simply removing it would be
+//! unsafe, because a delayed `CreateReserved` could still create the bucket after the name has been
+//! reused. Reserved ids ascend, so each group keeps a high-water mark of the ids that it has used
+//! or cancelled (`EndReservations`), and creates buckets only above it.
 //!
 //! Invariants:
-//! * A further group creates a bucket only with an id above all that it has used or given back. So
-//!   if it lacks a bucket with a lower id, it will never have it, and the entry can go.
-//! * No correction deletes a bucket. If recoveries leave two with one name, the older is renamed.
+//! * If a group has no bucket for an id at or below its high-water mark, it never will, and the
+//!   entry can be removed.
+//! * No correction deletes a bucket. If recoveries leave two buckets with the same name, the older
+//!   one is renamed.
 //!
-//! Not here: who proposes these commands (see `crate::directory`).
+//! `crate::directory` proposes these commands.
 
 use consensus::Priority;
 use serde::{Deserialize, Serialize};
@@ -34,12 +44,12 @@ use crate::state::namespace::bucket_deletion;
 use crate::state::snapshots::snapshot_change;
 use crate::state::{Output, Reply, RowsExt, StateError, Txn};
 
-/// Returns what the directory has of a row.
+/// Returns the directory entry for a bucket's row.
 pub(crate) fn entry_of(volume: VolumeName, name: BucketName, row: BucketRow) -> DirectoryEntry {
     DirectoryEntry { volume, name, id: row.id, owner: row.owner, created_ms: row.created_ms }
 }
 
-/// Returns the entry of a name, if a further group has its bucket.
+/// Returns the entry of a name, if a secondary group has its bucket.
 pub(crate) fn entry(
     rows: &impl Rows,
     volume: &VolumeName,
@@ -62,7 +72,7 @@ pub(crate) fn entries_around(
     links.chain([Ok(own)]).collect()
 }
 
-/// Checks in group 0 what a call to another group relies on.
+/// Checks, in group 0, the credentials and bucket name on which a call to another group relies.
 pub(crate) fn check(rows: &impl Rows, check: &AccessCheck) -> Result<(), StateError> {
     let current = rows.current()?;
     if let Some(authority) = &check.authority {
@@ -92,7 +102,8 @@ impl Apply for ReserveName {
     }
 }
 
-/// The bucket exists, so no quota refuses its entry, and a lost account does not either.
+/// The bucket already exists, so its entry is added even if a quota is exceeded or the account is
+/// lost.
 impl Apply for CorrectDirectory {
     type Output = bool;
     const PRIORITY: Priority = Priority::Freeing;
@@ -125,8 +136,8 @@ impl Apply for CorrectDirectory {
     }
 }
 
-/// Frees a name. An entry or a link is deleted. A bucket is renamed, and blocked because the denials
-/// in policies no longer match its name.
+/// Frees a name. An entry or link is deleted. A bucket is renamed, and also blocked, because the
+/// `Deny` statements in policies no longer match its name.
 fn vacate(
     txn: &mut Txn,
     volume: &VolumeName,
@@ -160,7 +171,7 @@ fn vacate(
     Ok(txn.put(BUCKET, &new, &row)?)
 }
 
-/// Rename a bucket, because a newer one has its name in the directory.
+/// Renames a bucket whose name belongs to a newer bucket in the directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GiveUpName {
     pub(crate) entry: DirectoryEntry,
@@ -176,7 +187,7 @@ impl Apply for GiveUpName {
         let row = bucket::row(txn, &volume, &name)?.filter(|row| row.id == id);
         let Some(row) = row else { return Ok(()) };
 
-        // The name may belong to a link, which could not be copied yet. So the group copies again.
+        // The name may belong to a link that could not be copied yet, so force another copy.
         if let Some(mut copied) = txn.row::<StoreState>(META, META_COPIED)? {
             copied.settings_version = copied.settings_version.saturating_sub(1);
             txn.put(META, META_COPIED, &copied)?;
@@ -185,12 +196,12 @@ impl Apply for GiveUpName {
     }
 }
 
-/// Returns the highest id that a further group has used or given back.
+/// Returns the highest bucket id that this secondary group has used or cancelled.
 pub(crate) fn last_reservation(rows: &impl Rows) -> Result<BucketId, StoreError> {
     Ok(rows.row(META, META_LAST_RESERVATION)?.unwrap_or_default())
 }
 
-/// Never create a bucket with an id up to this one.
+/// Cancels all reservations up to this id, so that their buckets can never be created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndReservations {
     pub(crate) last: BucketId,
@@ -206,7 +217,7 @@ impl Apply for EndReservations {
     }
 }
 
-/// Create a bucket in a further group.
+/// Creates a bucket in a secondary group, under a name that group 0 has reserved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CreateReserved {
     pub(crate) entry: DirectoryEntry,
@@ -245,14 +256,14 @@ impl Apply for CreateReserved {
     }
 }
 
-/// Store a rejection as the reply to a write, unless that has a reply.
+/// Stores a rejection as the reply to a write, unless the write already has a stored reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refuse {
     pub(crate) write_id: WriteId,
     pub(crate) rejection: Rejection,
 }
 
-/// It succeeds only as the repeat of a write that has succeeded.
+/// Succeeds only if deduplication finds that the write has already succeeded.
 impl Apply for Refuse {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;

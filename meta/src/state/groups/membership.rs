@@ -1,8 +1,12 @@
-//! The list of OM groups: the commands that change it, and the reports of the groups.
+//! The list of OM groups in group 0, which is updated by operators' commands and by the groups' own
+//! reports.
 //!
-//! A store that has never changed its groups has none of these rows.
+//! A group is added with a set of nodes. It counts as *founded* once it reports that all of them
+//! are voters, and only then gets buckets. A recovery of group 0 can lose recent changes to the
+//! list, so reports also restore forgotten groups. Commands from voters that predate their group's
+//! latest recovery (an earlier *era*) are rejected.
 //!
-//! Not here: the entries of the directory (see `directory`), copied settings (see `replicated_settings`).
+//! A cluster that has never changed its groups has none of these rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,12 +46,12 @@ fn existing(groups: &mut GroupRecords, id: OmGroupId) -> Result<&mut OmGroupReco
     groups.get_mut(&id).ok_or_else(|| invalid(format!("there is no OM group {id}")))
 }
 
-/// Returns the error about a node that cannot take another group.
+/// Returns the rejection for a node that already belongs to another group.
 pub(crate) fn node_is_taken(node: &str, id: OmGroupId) -> Rejection {
     Rejection::Invalid(format!("the node {node} already holds OM group {id}"))
 }
 
-/// Gives a group its nodes. One that is not founded yet begins anew.
+/// Sets the nodes of a group. If the group is not founded yet, its founding restarts.
 fn set_nodes(
     groups: &mut GroupRecords,
     id: OmGroupId,
@@ -72,13 +76,13 @@ fn set_nodes(
     Ok(())
 }
 
-/// Disowns the replicas of all earlier attempts to found a group.
+/// Starts a new attempt to found a group, and invalidates the replicas of earlier attempts.
 fn begin_founding(group: &mut OmGroupRecord) {
     group.first_raft_id += FOUNDING_RAFT_IDS;
     group.members.clear();
 }
 
-/// Records a founded group that was forgotten.
+/// Records a founded group that a recovery of group 0 has lost.
 fn recall(groups: &mut GroupRecords, id: OmGroupId) {
     let group = groups.entry(id).or_default();
     group.is_unlisted |= !std::mem::replace(&mut group.is_founded, true);
@@ -106,7 +110,7 @@ fn add(txn: &Txn, groups: &mut GroupRecords, nodes: Vec<String>) -> Result<OmGro
 fn set_closed(groups: &mut GroupRecords, id: OmGroupId, is_closed: bool) -> Result<(), StateError> {
     let group = existing(groups, id)?;
     group.is_closed = is_closed;
-    // So a group that is lost for good does not stop the creation of buckets for ever.
+    // Otherwise a permanently lost group would block the creation of buckets forever.
     group.is_unlisted &= !is_closed;
     match groups.values().any(is_open) {
         true => Ok(()),
@@ -185,12 +189,13 @@ impl Apply for ChangeOmGroups {
     }
 }
 
-/// Returns the floor of the latest era that a further group has reported.
+/// Returns the `floor` of the latest era that a secondary group has reported. Later eras have
+/// higher values.
 pub(crate) fn era_floor(rows: &impl Rows, group: OmGroupId) -> Result<u64, StoreError> {
     Ok(rows.row(META, &[META_GROUP_ERA, &[group.0]].concat())?.unwrap_or(0))
 }
 
-/// Rejects a command from the voters that a group's recovery has left behind.
+/// Rejects a command from voters that predate the group's latest recovery.
 pub(crate) fn check_era(rows: &impl Rows, era: OmEra) -> Result<(), StateError> {
     match era.floor < era_floor(rows, era.group)? {
         true => Err(invalid(era.ended().to_string())),
@@ -198,7 +203,7 @@ pub(crate) fn check_era(rows: &impl Rows, era: OmEra) -> Result<(), StateError> 
     }
 }
 
-/// Returns the list of groups as a report makes it.
+/// Returns the list of groups after applying a report.
 pub(crate) fn after_report(
     rows: &impl Rows,
     report: &NoteOmGroup,
@@ -214,7 +219,8 @@ pub(crate) fn after_report(
     }
 
     group.members.clone_from(&report.members);
-    // The raft ids of an era begin at its floor. So nodes set the replicas of earlier ones aside.
+    // The Raft ids of an era start at its `floor`, so nodes can recognize and retire the replicas
+    // of earlier eras.
     group.first_raft_id = group.first_raft_id.max(report.era_floor);
     // Only a founded group has buckets or eras, but a recovery may have lost that record.
     if (report.directory_hash != 0 || report.era_floor > 0) && !group.is_founded {
@@ -230,7 +236,7 @@ pub(crate) fn after_report(
     Ok(groups)
 }
 
-/// Record what a further group has reported. See [`wire::om::ReportOmGroup`].
+/// Records the report of a secondary group. See [`wire::om::ReportOmGroup`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoteOmGroup {
     pub(crate) group: OmGroupId,
@@ -254,8 +260,8 @@ impl Apply for NoteOmGroup {
     }
 }
 
-/// Notes in a recovered group 0 that its directory may be old. Bit N of `stamped` is set if a stamp
-/// knows group N.
+/// Marks the directory of a recovered group 0 as possibly incomplete. Bit N of `stamped` is set if
+/// the recovery found evidence of group N on a disk or node.
 pub(crate) fn restore(batch: &mut WriteBatch<'_>, stamped: u32) -> Result<(), StoreError> {
     let mut groups = list(batch)?;
     for id in (1..OmGroupId::COUNT_MAX).filter(|id| stamped >> id & 1 == 1) {
@@ -269,7 +275,7 @@ pub(crate) fn restore(batch: &mut WriteBatch<'_>, stamped: u32) -> Result<(), St
     batch.put(META, META_GROUPS, &encode(&groups))
 }
 
-/// Record the usage that another group has reported.
+/// Records the usage that another group has reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoteUsedElsewhere {
     pub(crate) group: OmGroupId,

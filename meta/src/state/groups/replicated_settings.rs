@@ -1,10 +1,12 @@
-//! The settings of group 0 that further groups copy, because their commands depend on them, and the
-//! usage that groups tell one another.
+//! Copies settings from group 0 to the other (secondary) OM groups, and exchanges usage between
+//! groups.
 //!
-//! Both sides read their rows with [`page`], so a further group logs only what differs. Nothing about
-//! users, keys or policies is copied.
+//! `apply` can read only its own group's rows, but it depends on cluster-wide settings: defaults,
+//! volumes, account quotas, delivery targets and bucket links. Each secondary group therefore logs
+//! its own copy. Both sides read their rows with [`page`], so only the differences are logged.
+//! Users, access keys and policies are never copied.
 //!
-//! Not here: when a group copies them (see `crate::first_group`).
+//! `crate::first_group` decides when to copy.
 
 use std::ops::ControlFlow;
 
@@ -103,7 +105,8 @@ fn shared_part(
     })
 }
 
-/// Reads shared rows. One damaged row must not stop a whole group, so it is only named.
+/// Reads a page of shared rows. Corrupt rows are only reported, so that one cannot stop a whole
+/// group.
 pub(crate) fn page(
     rows: &impl Rows,
     kind: SharedRowKind,
@@ -130,21 +133,21 @@ pub(crate) fn page(
     Ok(SharedRowPage { damaged: damaged.into_iter().map(ByteBuf::from).collect(), ..page })
 }
 
-/// Returns the state of group 0 whose settings a further group has.
+/// Returns the state of group 0 whose settings a secondary group has.
 pub(crate) fn copied(rows: &impl Rows) -> Result<Option<StoreState>, StoreError> {
     rows.row(META, META_COPIED)
 }
 
-/// Returns whether a further group has the settings of this state of group 0, or newer ones.
+/// Returns whether a secondary group has the settings of this state of group 0, or newer ones.
 pub(crate) fn has_copied(rows: &impl Rows, state: StoreState) -> Result<bool, StoreError> {
     let age = |state: StoreState| (state.era_floor, state.settings_version);
     Ok(copied(rows)?.map(age) >= Some(age(state)))
 }
 
-/// Copy a row of group 0.
+/// Copies one row from group 0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CopySharedRow {
-    /// What group 0 said before the row was read.
+    /// The state that group 0 reported before the row was read.
     pub(crate) state: StoreState,
     pub(crate) kind: SharedRowKind,
     pub(crate) row_key: ByteBuf,
@@ -161,7 +164,7 @@ impl Apply for CopySharedRow {
         let Self { state, kind, row_key, value } = self;
         let (table, name) = (place(kind).0, String::from_utf8_lossy(&row_key).into_owned());
         let is_written = match (kind, &value) {
-            // The command is late.
+            // The command was delayed, and these or newer settings are already copied.
             _ if has_copied(txn, state)? => false,
             (SharedRowKind::Defaults, Some(value)) => {
                 let (replication, is_paused): (Replication, _) = decode(META, &row_key, value)?;
@@ -171,7 +174,8 @@ impl Apply for CopySharedRow {
             }
             (SharedRowKind::Defaults | SharedRowKind::Directory(_), _) => false,
             (SharedRowKind::Target, Some(value)) => {
-                // This tells its subscriptions. It is refused if the target was made anew.
+                // `SetTarget` also updates the subscriptions. It rejects some changes that occur if
+                // the target was recreated, but the row must be copied anyway.
                 let TargetRow { settings, sealed, sealed_authorization, .. } =
                     decode(TARGET, &row_key, value)?;
                 match (SetTarget { name, settings, sealed, sealed_authorization }).apply(txn) {
@@ -198,15 +202,16 @@ impl Apply for CopySharedRow {
     }
 }
 
-/// Record that all settings of group 0 are copied. The first one tells a group its number.
+/// Records that all settings of group 0 are copied. The first such command also sets the group's
+/// id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FinishCopy {
     pub(crate) group: OmGroupId,
     pub(crate) state: StoreState,
 }
 
-/// After a recovery of group 0, the group is closed if group 0 is. It holds deletion in any case,
-/// because an earlier confirmation cannot have covered it.
+/// After a recovery of group 0, this group is closed if group 0 is. Deletion is always suspended,
+/// because an earlier confirmation cannot have covered this group.
 impl Apply for FinishCopy {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -254,7 +259,8 @@ pub(crate) fn used_here(rows: &impl Rows) -> Result<UsedBytes, StoreError> {
     Ok(used)
 }
 
-/// Returns what all groups but one use of the accounts and volumes with a quota. Only group 0 knows.
+/// Returns the usage of each account and volume with a quota, summed over all groups except
+/// `group`. Only group 0 has this information.
 pub(crate) fn used_without(rows: &impl Rows, group: OmGroupId) -> Result<UsedBytes, StoreError> {
     let prefix = place(SharedRowKind::AccountQuota).1;
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
@@ -276,7 +282,7 @@ pub(crate) fn used_without(rows: &impl Rows, group: OmGroupId) -> Result<UsedByt
     Ok(used)
 }
 
-/// Returns how the rows must change to say that `group` has reported exactly `used`.
+/// Returns the changes that make the stored usage of `group` equal to `used`.
 pub(crate) fn changed_usage(
     rows: &impl Rows,
     group: OmGroupId,

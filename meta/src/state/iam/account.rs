@@ -1,8 +1,8 @@
 //! Creates, limits, suspends and deletes accounts, and lets the operator block or take over their
 //! buckets.
 //!
-//! An account with a quota of bytes has a row of counters, which is the sum over its buckets in
-//! volume `s3v`. Other accounts have none, so their writes cost no further row.
+//! An account with a byte quota has a row of usage counters, which is the sum over its buckets in
+//! the volume `s3v`. Other accounts have none in group 0, which saves a row write per batch.
 
 use consensus::Priority;
 use serde_bytes::ByteBuf;
@@ -36,13 +36,13 @@ use crate::state::{RowsExt, StateError, Txn, after, end_of};
 /// Maximum length in bytes of an imported canonical id, display name or e-mail address.
 const IMPORTED_NAME_BYTES_MAX: usize = 256;
 
-/// Returns the names of an account, or refuses the call.
+/// Returns the names of an account, or rejects the call.
 pub(crate) fn existing(rows: &impl Rows, account: &UserId) -> Result<UserRow, StateError> {
     let row = rows.row(ACCESS, &access_row_key(ACCESS_USER, &account.0))?;
     row.ok_or_else(|| no_such("account", &account.0))
 }
 
-/// Makes stale what gateways have cached of all users and roles of an account.
+/// Invalidates the cached credentials of all users and roles of an account.
 pub(super) fn raise(txn: &mut Txn<'_, '_>, account: &UserId) -> Result<(), StoreError> {
     let row = IdRow { access_version: txn.current.access_version, entity: None };
     txn.put(ACCESS, &id_key(&account_id(&account.0)), &row)
@@ -60,7 +60,7 @@ pub(crate) fn all(rows: &impl Rows) -> Result<Vec<UserRow>, StoreError> {
     names(rows, "", usize::MAX)
 }
 
-/// Answers `ListAccounts`.
+/// Handles `ListAccounts`.
 pub(crate) fn list(rows: &impl Rows, request: &ListAccounts) -> Result<Vec<Account>, StoreError> {
     let names = names(rows, &request.after, request.max as usize)?;
     names.into_iter().map(|user| describe(rows, user)).collect()
@@ -257,9 +257,9 @@ fn count_usage(
     usage::reset(txn, &row_key, total)
 }
 
-/// A bucket that is taken over gets the settings of a new one, because those of its former owner
-/// could keep it open, or delete and send away its objects. What protects or only describes the data
-/// stays. Without ACLs, the bucket's owner owns all objects.
+/// A takeover resets the bucket's configuration, because the former owner's settings could keep
+/// granting access, expire objects or replicate them elsewhere. Settings that only protect or
+/// describe the data are kept. Without ACLs, the bucket's owner owns all objects.
 impl Apply for InterveneInBucket {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -273,7 +273,8 @@ impl Apply for InterveneInBucket {
                 bucket_config::add(txn, row.id, &mut row.settings, BLOCKED.clone(), ByteBuf::new())?
             }
             BucketIntervention::SetBlocked(false) => {
-                // Nobody could roll back during the block, so the snapshots must not expire now.
+                // No rollback was possible while the bucket was blocked, so reserve the snapshots
+                // to keep them from expiring now.
                 if bucket_config::remove(txn, row.id, &mut row.settings, &BLOCKED)? {
                     snapshots.into_iter().try_for_each(|it| snapshot::reserve(txn, row.id, it))?;
                 }

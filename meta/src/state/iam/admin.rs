@@ -1,16 +1,20 @@
-//! Keeps `iam:*` from leading to the admin API.
+//! Prevents privilege escalation from `iam:*` to *admin actions*, the permissions of the admin API.
+//!
+//! A user who may edit IAM entities could otherwise attach an admin policy to itself, or create an
+//! access key for an administrator. It could also plant a key on an ordinary user and wait until
+//! that user is promoted.
 //!
 //! Invariants:
-//! * Only the account's root and the operator change what admin actions depend on. That is each
-//!   entity that has them or would get them, all its groups and managed policies, and each provider
-//!   that the trust policy of such a role names.
-//! * Nothing that an IAM user or role has changed ever gets admin actions.
+//! * Only the account's root and the operator can change what admin actions depend on: each entity
+//!   that has them or would get them, all its IAM groups and managed policies, and each provider in
+//!   the trust policy of such a role.
+//! * An entity that an IAM user or role has ever changed never gets admin actions.
 //!
-//! To decide this can take thousands of rows, and other commands must not wait for that. So the
-//! leader checks a change against a view. Apply refuses it if the account's entities have changed
-//! since.
+//! This check can read thousands of rows, which would stall other commands if it ran in `apply`.
+//! The leader therefore runs it on a read view, and `apply` rejects the command if the account's
+//! entities have changed since.
 //!
-//! Not here: which sessions have admin actions (see `principal`).
+//! `principal` decides which STS sessions have admin actions.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +31,7 @@ use crate::state::credentials::schema::ACCESS;
 use crate::state::iam::rows::EntityRow;
 use crate::state::{RowsExt, StateError, after, end_of};
 
-/// Refuses changes that would break the invariants.
+/// Rejects changes that would break the invariants.
 pub(crate) fn check(rows: &impl Rows, request: &ChangeEntities) -> Result<(), StateError> {
     // Entities are looked up by the names that they have before the call.
     let renames = |change: &EntityChange| {
@@ -89,9 +93,9 @@ fn existing(
     }
 }
 
-/// Refuses admin actions for an entity if somebody else may already be able to act as it, for
-/// example by a key that was planted under a name that the operator was going to use. At most
-/// `heirs_max` other entities may get them through it.
+/// Rejects the promotion of an entity that another user may already control, for example through a
+/// key that was planted under a name that the operator was going to use. At most `heirs_max` other
+/// entities may inherit admin actions from it.
 pub(super) fn check_promotion(
     rows: &impl Rows,
     row: EntityRow,
@@ -204,14 +208,14 @@ impl<'a, R: Rows> AdminActions<'a, R> {
         Ok(false)
     }
 
-    /// Returns whether anybody's admin actions depend on the entity of the change.
+    /// Whether any entity's admin actions depend on the entity that is being changed.
     fn depend_on(&mut self, change: &EntityChange) -> Result<bool, StateError> {
         // Whoever creates a missing provider chooses its audiences.
         if change.kind == EntityKind::Provider {
             return self.are_open_to_provider(&change.name);
         }
 
-        // Any group or policy of an entity that has them may deny some.
+        // Any group or policy of an administrator matters, because it may deny some admin actions.
         let (mut next, mut waiting) = (existing(self.rows, self.account, change)?, Vec::new());
         while let Some(row) = next {
             if self.are_held_by(&row)? {

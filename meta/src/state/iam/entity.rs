@@ -1,11 +1,10 @@
-//! Applies changes of users, groups, roles, managed policies and providers.
+//! Applies changes to IAM entities: users, groups, roles, managed policies and identity providers.
 //!
 //! Invariants:
-//! * A group with members and a policy with attachments cannot be deleted, so no row refers to a
-//!   missing one.
-//! * A change reads and writes only its own entity, and the groups and policies that its edits name.
+//! * A group with members or a policy with attachments cannot be deleted, so no reference dangles.
+//! * A change touches only its own entity, and the groups and policies that its edits refer to.
 //!
-//! Not here: who may change what admin actions depend on (see `admin`).
+//! `admin` restricts changes that affect permissions for the admin API.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -38,7 +37,7 @@ const KEY_BYTES: usize = 640;
 /// Size in bytes of the row of a link.
 const LINK_BYTES: usize = 64;
 
-/// Change users, groups, roles, managed policies or providers. New secrets are sealed.
+/// Changes users, groups, roles, managed policies or providers. New secrets are already encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EditEntities {
     pub(crate) request: ChangeEntities,
@@ -50,12 +49,12 @@ pub(crate) struct EditEntities {
     pub(crate) review: Option<EditReview>,
 }
 
-/// What the leader has found out about an [`EditEntities`].
+/// The result of the leader's check of an [`EditEntities`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EditReview {
     /// The access version at which the changes broke no rule about admin actions.
     pub(crate) access_version: u64,
-    /// Whether all that they add may take access away.
+    /// Whether everything that the changes add may revoke access.
     pub(crate) is_revocation: bool,
 }
 
@@ -189,7 +188,8 @@ impl Editor<'_, '_, '_> {
         Ok(Some(row))
     }
 
-    /// Refuses the next edit unless its rows fit into the command. It deletes this many keys.
+    /// Rejects the next edit unless its rows fit into the command. `keys` is the number of access
+    /// keys that it deletes.
     fn check_size(&self, keys: usize) -> Result<(), StateError> {
         let of_service_accounts = 2 * keys.saturating_sub(KEYS_PER_USER_MAX);
         if self.txn.rows_written() + EDIT_ROWS_MAX + of_service_accounts <= COMMAND_ROWS_MAX {
@@ -270,7 +270,8 @@ impl Editor<'_, '_, '_> {
         Ok(self.review.is_none() && AdminActions::new(&*self.txn, self.number).are_held_by(row)?)
     }
 
-    /// Counts the entity's new size in its account's footprint. `old` is None for a new entity.
+    /// Counts the entity's new size in its account's metadata usage. `old` is None for a new
+    /// entity.
     fn count_bytes(&mut self, row: &EntityRow, old: Option<usize>) -> Result<(), StateError> {
         let (holder, new) = (Resource::Entity(&row.entity.id), stored_bytes(row));
         let purpose = match self.review {
@@ -447,7 +448,7 @@ impl Editor<'_, '_, '_> {
         self.txn.put(ACCESS, &row_key, &target)
     }
 
-    /// Removes all that an entity has. What refers to it must be gone already.
+    /// Removes an entity's memberships, policies and keys. Fails if anything still refers to it.
     fn purge(&mut self, row: &mut EntityRow) -> Result<(), StateError> {
         for group in rows::groups(self.txn, row)? {
             self.link(group, &row.entity.id, false)?;
@@ -471,7 +472,7 @@ fn exists(entity: &Entity) -> StateError {
     refuse(IamErrorKind::EntityAlreadyExists, message)
 }
 
-/// Refuses the deletion of an entity that has anything, or to which anything refers.
+/// Rejects the deletion of an entity that still has keys, policies, groups or references to it.
 fn check_unused(row: &EntityRow) -> Result<(), StateError> {
     let entity = &row.entity;
     let remains = [
@@ -507,14 +508,14 @@ fn version_position(policy: &Entity, number: u32) -> Result<usize, StateError> {
 /// Returns the size of an entity's row, its keys and its links in bytes.
 fn stored_bytes(row: &EntityRow) -> usize {
     let entity = &row.entity;
-    // The changes of other entities count the references.
+    // Exclude the reference count, which changes when other entities are edited.
     encode(row).len() - encode(&entity.references).len()
         + KEY_BYTES * entity.access_keys.len()
         + LINK_BYTES * (row.group_ids.len() + entity.attached_policies.len())
 }
 
-/// Returns whether all that the changes add may take access away: a denial, or a document in place
-/// of another one. A wrong yes only lets them use the space that is reserved for revocations.
+/// Whether everything that the changes add may revoke access, as a denial or a replaced document
+/// does. A false positive only lets them use the space that is reserved for revocations.
 pub(crate) fn is_revocation(
     rows: &impl Rows,
     request: &ChangeEntities,

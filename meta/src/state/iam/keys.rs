@@ -1,6 +1,7 @@
-//! The access keys that calls create, for IAM users and for the roots of accounts.
+//! Access keys that are created through the API, for IAM users and account roots.
 //!
-//! Invariant: a call never replaces a key, and never touches one of the configuration.
+//! Invariant: an API call never replaces an existing key, and never changes a key that comes from
+//! the configuration.
 
 use store::{Rows, StoreError};
 use wire::om::{
@@ -95,7 +96,7 @@ pub(super) fn edit(
     Ok(())
 }
 
-/// Refuses one more key or service account if its owner has too many.
+/// Rejects one more key or service account if its owner has too many.
 fn check_room(
     rows: &impl Rows,
     owned: &[String],
@@ -122,7 +123,7 @@ fn check_service_account(account: &ServiceAccount) -> Result<(), StateError> {
     at_most(bytes, SERVICE_ACCOUNT_POLICY_BYTES_MAX, "bytes in the policy of a service account")
 }
 
-/// Returns those of the keys that are no service accounts.
+/// Returns the given keys that are not service accounts.
 pub(super) fn ordinary_keys(
     rows: &impl Rows,
     access_keys: &[String],
@@ -146,7 +147,7 @@ pub(super) fn last_used(rows: &impl Rows, access_key: &str) -> Result<Option<u64
     rows.row(ACCESS, &access_row_key(ACCESS_USED, access_key))
 }
 
-/// Answers `GetAccessKeys`.
+/// Handles `GetAccessKeys`.
 pub(crate) fn describe(
     rows: &impl Rows,
     request: GetAccessKeys,
@@ -175,7 +176,7 @@ pub(crate) fn describe(
     Ok(found)
 }
 
-/// The rows are apart from those of the keys, so that no gateway's cache becomes stale.
+/// Usage times have their own rows, so that recording them does not invalidate gateway caches.
 impl Apply for NoteKeyUse {
     type Output = ();
 

@@ -1,25 +1,28 @@
-//! Accounts, their IAM entities and the access keys that calls create. All are rows of `access`.
+//! Accounts, their IAM entities and their access keys. All are rows of the `access` table:
 //!
 //! ```text
-//!   user     canonical id          the account's names (see `access`)
+//!   kind     row key               value
+//!   user     canonical id          the account's names (see `credentials::access`)
 //!   account  canonical id          suspension, quota, the root's keys, counts of entities
 //!   entity   account, kind, name   a user, group, role, managed policy or provider
 //!   id       unique id             its name, and the access version of its last change
 //!   link     target id, source id  a member of a group, or an attachment of a policy
-//!   key      access key id         the sealed secret (see `access`)
+//!   key      access key id         the encrypted secret (see `credentials::access`)
 //!   used     access key id         when it last signed a request
 //!   former   account, kind, name   who had the name at the upgrade (see `names`)
 //! ```
 //!
-//! Gateways cache the policies of a user. Each call names the `id` rows that they depend on: that
-//! of the user and that of its account. A change of a user raises only its own row, so no other
-//! user's cache becomes stale. A change of a group or a managed policy raises the account's row.
+//! Gateways cache a user's policies, and each call lists the two `id` rows that the cached copy
+//! depends on: the user's and the account's. Changing a user updates only the user's row, so other
+//! users stay cached. Changing a group or managed policy can affect many users, so it updates the
+//! account's row and invalidates them all.
 //!
-//! * `rows`: the row keys and the reads. `account`, `entity` and `keys`: the commands.
-//! * `principal`: which policies count for an access key or a session token.
-//! * `admin`: what only the root may change, because admin actions depend on it.
+//! * `rows`: row keys and queries. `rules`: formats and limits.
+//! * `account`, `entity` and `keys`: the commands.
+//! * `principal`: which policies apply to an access key or a session token.
+//! * `admin`: what only root may change, because permissions for the admin API depend on it.
 //!
-//! Not here: the policy language and permission (auth, gateway), sealing (see `seal`).
+//! Policies are evaluated by the gateway, with the `auth` crate.
 
 pub(crate) mod account;
 pub(crate) mod admin;

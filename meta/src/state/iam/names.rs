@@ -1,14 +1,16 @@
-//! Finds the users and roles that policies name.
+//! Resolves the users and roles that policies refer to.
 //!
-//! A policy from before feature level 5 has no ids. It stands for those who had its ARNs at the
-//! upgrade. No command has to visit these policies, because that answer is kept instead: an entity
-//! notes that it got its ARN later, and one that gives up an older ARN leaves a `former` row.
+//! Policies are bound to unique ids, so that a new user with a deleted user's name does not inherit
+//! its access. Policies from before feature level 5 contain only ARNs, and apply to whoever had
+//! those ARNs at the upgrade. Rewriting them all would be unbounded work, so that mapping is
+//! preserved instead. An entity that gets its ARN later is flagged, and one that loses an older ARN
+//! leaves a `former` row.
 //!
 //! Invariants:
-//! * The answer for an ARN at the upgrade never changes.
+//! * The principal that an ARN had at the upgrade never changes.
 //! * There is at most one `former` row for each user and role that existed at the upgrade.
 //!
-//! Not here: binding and showing a policy (auth).
+//! The `auth` crate binds and displays policies.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -20,7 +22,7 @@ use crate::state::credentials::schema::{ACCESS, ACCESS_FORMER, access_row_key};
 use crate::state::iam::rows::EntityRow;
 use crate::state::{RowsExt, Txn};
 
-/// Answers `FindPrincipals`.
+/// Handles `FindPrincipals`.
 pub(crate) fn find(
     rows: &impl Rows,
     request: &FindPrincipals,

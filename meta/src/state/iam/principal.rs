@@ -1,13 +1,20 @@
-//! Finds who has an access key or a session token, and which policies count for them.
+//! Resolves an access key or session token to its principal and the policies that apply.
+//!
+//! A session token is not stored in OM, but must still be revocable. It therefore lists what it was
+//! derived from, and every resolution checks that all of this is still valid.
 //!
 //! Invariants:
-//! * A session ends with everything that it came from: the access key or the provider, each role
-//!   that was assumed for it, and their accounts. All are named by ids that are never used again.
-//! * [`Credential::dependencies`] names a row for each of these, so that a gateway's cache of the
-//!   answer ends with them too.
-//! * A service account keeps its policy in every session, and can begin none with a role.
-//! * A session has admin actions only if nothing that it depends on was, or can be, changed by an
-//!   IAM user or role.
+//! * An STS session is valid only as long as its access key or provider, each role that was assumed
+//!   for it, and their accounts. The token identifies these in a way that a recreated one never
+//!   matches.
+//! * [`Credential::dependencies`] lists a row for each of these, so that a change also invalidates
+//!   the gateways' caches.
+//! * A service account (an access key that is limited to S3) keeps its policy in every session, and
+//!   cannot assume a role.
+//! * A session may use the admin API only if it was started directly with a root's access key, or
+//!   through a provider that no IAM user or role has changed. Each of the account's own policies
+//!   that it uses as a session policy must list admin actions, so that IAM users cannot edit it.
+//!   This prevents privilege escalation (see `admin`).
 
 use std::collections::BTreeSet;
 
@@ -49,7 +56,7 @@ pub(crate) struct TokenClaims {
     pub(crate) dialect: PolicyDialect,
 }
 
-/// What the first session of a chain was begun with.
+/// The credential that started the first session of a chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum TokenOrigin {
     /// An access key, and the nonce of its secret. A new key with the same id has another nonce.
@@ -78,7 +85,7 @@ fn gone() -> StateError {
     Rejection::NoSuchAccessKey.into()
 }
 
-/// Refuses the keys and tokens of a suspended account.
+/// Rejects the keys and tokens of a suspended account.
 fn check_active(rows: &impl Rows, account: &UserId) -> Result<(), StateError> {
     if rows::account(rows, account)?.is_suspended { Err(gone()) } else { Ok(()) }
 }
@@ -94,7 +101,7 @@ pub(crate) fn account_of_origin(
     }
 }
 
-/// Returns a long-term key and who has it. A disabled key counts as unknown, as on AWS.
+/// Returns a long-term key and its owner. A disabled key counts as unknown, as on AWS.
 pub(crate) fn of_key(
     rows: &impl Rows,
     access_key: &str,
@@ -148,8 +155,8 @@ fn limit_to_service_account(
     Ok(())
 }
 
-/// Takes all rights outside S3 from a credential. A root becomes subject to policies, so that no
-/// exception for roots applies to it.
+/// Removes all permissions outside S3 from a credential. A root becomes subject to policies, so
+/// that no exception for roots applies to it.
 fn limit_to_s3(credential: &mut Credential) {
     let principal = &mut credential.principal;
     (principal.is_s3_only, principal.may_administer) = (true, false);
@@ -168,7 +175,7 @@ pub(crate) fn arn_of(rows: &impl Rows, key: &AccessKeyRow) -> Result<String, Sta
     })
 }
 
-/// Returns who has a session token.
+/// Returns the principal of a session token.
 pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer, StateError> {
     // Check what the session came from.
     let (mut may_administer, mut expires_ms) = (!claims.is_chained, claims.expires_ms);
@@ -181,7 +188,8 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
             let mut credential = credential.unwrap_or_else(|| of_root(&account.id, access_key));
             expires_ms = expires_ms.min(credential.expires_ms.unwrap_or(UnixMs::MAX));
 
-            // Either of two session policies would allow a request, and a role would have neither.
+            // A service account cannot add a session policy, because either policy alone would then
+            // allow a request. It cannot assume a role, which would drop its policy.
             let has_policies = claims.policy.is_some() || !claims.managed_policies.is_empty();
             if credential.principal.is_s3_only && (has_policies || !claims.role_ids.is_empty()) {
                 return Err(gone());
@@ -208,7 +216,7 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
     }
     let (account, mut credential) = current.ok_or_else(gone)?;
 
-    // A session policy may deny, so the session must not go on without it.
+    // A session policy may deny access, so the session is invalid if one was deleted.
     let inline = claims.policy.iter().map(|document| EffectivePolicy {
         origin: "the inline session policy".to_owned(),
         document: document.clone(),
@@ -220,7 +228,8 @@ pub(crate) fn of_token(rows: &impl Rows, claims: &TokenClaims) -> Result<Signer,
             SessionPolicy::BuiltIn(name) => (name.clone(), built_in_document(name)),
             SessionPolicy::Own(id) => {
                 let policy = rows::by_id(rows, id)?.ok_or_else(gone)?.entity;
-                // No row says which sessions have a policy, so only this keeps others from editing it.
+                // No row records which sessions use a policy. It is protected from edits by other
+                // users only if it lists admin actions itself.
                 may_administer &= admin::names_admin_actions(&policy);
                 (policy.name.clone(), own_document(&policy))
             }
@@ -267,7 +276,7 @@ pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential,
         let of_group = policies_of(rows, &group.entity)?.into_iter();
         policies.extend(of_group.filter(|policy| known.insert(text_of(policy))));
 
-        // One of the others may be a denial, so none counts.
+        // Over the limit, an omitted policy could be a denial, so deny everything.
         let bytes: usize = policies.iter().map(|policy| policy.document.len()).sum();
         if bytes > PRINCIPAL_POLICY_BYTES_MAX {
             policies = vec![effective(String::new(), String::new().into())];
@@ -335,7 +344,7 @@ fn effective(origin: String, document: PolicyDocument) -> EffectivePolicy {
     EffectivePolicy { origin, document: document.text, dialect: document.meaning.dialect }
 }
 
-/// An empty document is understood by nobody, and so denies everything.
+/// Returns an empty document for an unknown name. That cannot be parsed, and so denies everything.
 fn built_in_document(name: &str) -> PolicyDocument {
     built_in_policy(name).map(|policy| policy.document()).unwrap_or_default().into()
 }

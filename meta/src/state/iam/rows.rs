@@ -64,7 +64,7 @@ pub(crate) fn by_name(
     rows.row(ACCESS, &entity_key(account, kind, name))
 }
 
-/// Like [`by_name`], but refuses the call if there is none.
+/// Like [`by_name`], but rejects the call if there is none.
 pub(crate) fn existing(
     rows: &impl Rows,
     account: &str,
@@ -168,7 +168,7 @@ impl GroupNames {
     }
 }
 
-/// Answers `ListEntities`.
+/// Handles `ListEntities`.
 pub(crate) fn list(rows: &impl Rows, request: &ListEntities) -> Result<EntityPage, StoreError> {
     let prefix = match &request.selection {
         EntitySelection::All(kind) => entity_key(&request.account, *kind, ""),

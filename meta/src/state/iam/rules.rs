@@ -1,7 +1,8 @@
-//! The forms and limits of entities. They are AWS's, except that policies may be larger.
+//! Validation of the names, formats and limits of IAM entities. They match those of AWS, except
+//! that policies may be larger.
 //!
-//! Apply checks these rules, so a log is replayed by them. A later version may only add a command
-//! with other rules, and must not change these.
+//! `apply` enforces these rules, so changing them would change the result of replaying an old log.
+//! Different rules need a new command.
 
 use wire::om::{
     ATTACHMENTS_MAX, Entity, EntityKind, IAM_POLICY_BYTES_MAX, IamErrorKind, KEYS_PER_USER_MAX,
@@ -27,7 +28,7 @@ pub(super) fn invalid(message: impl Into<String>) -> StateError {
     refuse(IamErrorKind::ValidationError, message)
 }
 
-/// Refuses more than `max` of something.
+/// Rejects more than `max` of something.
 pub(super) fn at_most(count: usize, max: usize, what: &str) -> Result<(), StateError> {
     if count <= max {
         return Ok(());
@@ -36,7 +37,7 @@ pub(super) fn at_most(count: usize, max: usize, what: &str) -> Result<(), StateE
     Err(refuse(IamErrorKind::LimitExceeded, message))
 }
 
-/// Refuses a name with other characters than IAM allows, or with more than `max`.
+/// Rejects a name with other characters than IAM allows, or with more than `max`.
 pub(super) fn check_name(what: &str, name: &str, max: usize) -> Result<(), StateError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte);
     if (1..=max).contains(&name.len()) && name.bytes().all(is_allowed) {
@@ -48,7 +49,7 @@ pub(super) fn check_name(what: &str, name: &str, max: usize) -> Result<(), State
     )))
 }
 
-/// Refuses an entity that lacks a part, or exceeds a limit.
+/// Rejects an entity that lacks a part, or exceeds a limit.
 pub(super) fn check(row: &EntityRow) -> Result<(), StateError> {
     let entity = &row.entity;
     match entity.kind {
@@ -84,8 +85,12 @@ pub(super) fn check(row: &EntityRow) -> Result<(), StateError> {
     check_documents(entity)
 }
 
-/// Checks an entity as OM would before it stores it, so that a provisioning file can be refused
+/// Validates an entity as OM would before storing it, so that a provisioning file can be rejected
 /// before anything has changed.
+///
+/// # Errors
+/// A message for the user if a name, path, tag or document is invalid or missing, or if a limit is
+/// exceeded.
 pub fn check_entity(entity: &Entity) -> Result<(), String> {
     let (owner, group_ids) = (UserId(String::new()), entity.groups.clone());
     let row = EntityRow {
@@ -106,7 +111,7 @@ pub fn check_entity(entity: &Entity) -> Result<(), String> {
     })
 }
 
-/// Refuses an entity with too many references to other rows. This is checked after each edit, so
+/// Rejects an entity with too many references to other rows. This is checked after each edit, so
 /// that the next one has a bounded amount of work.
 pub(super) fn check_counts(row: &EntityRow) -> Result<(), StateError> {
     at_most(row.entity.attached_policies.len(), ATTACHMENTS_MAX, "attached policies")?;

@@ -1,20 +1,22 @@
-//! The journals of buckets: a row for each change of a key, written by the command that makes it.
+//! The change journal of a bucket: one row per change of a key, written atomically with the change.
 //!
 //! ```text
-//!   first            watch.first      a cursor            next
-//!     | dropped at the limit |  kept   |  not delivered    |
+//!   first               a consumer's cursor         next
+//!     |  already delivered  |  not yet delivered     |
 //! ```
 //!
-//! A journal is a ring. At its limit each new change drops the oldest one, so no write ever waits
-//! for a target. A cursor below `first` is a *gap*. A worker shortens the journals of an account
-//! that exceed its quota.
+//! Changes are removed once no subscription or watch needs them. A *watch* keeps recent changes for
+//! clients that hold their own cursors.
+//!
+//! An unreachable target must neither block writes nor fill the disk, so a journal is a bounded
+//! ring: at its limit, each new change evicts the oldest. `workers::journal_quota` also shortens
+//! the journals of an account that exceeds its quota. A consumer whose cursor is below `first` has
+//! missed changes, and `subscription` handles that.
 //!
 //! Invariants:
-//! * A bucket has a row in `journal` while it has a subscription or a watch, and only then.
-//! * A sequence number is never used again. A new journal, and one that was restored from a backup,
-//!   begins at a number that is made from the time.
-//!
-//! Not here: who follows a journal (see `subscription`).
+//! * A bucket has a row in `journal` if and only if it has a subscription or a watch.
+//! * A sequence number is never reused, so an old cursor cannot point at an unrelated change. A new
+//!   or restored journal starts at a number that is derived from the time.
 
 use consensus::Priority;
 use serde::{Deserialize, Serialize};
@@ -125,8 +127,8 @@ pub(crate) fn record(
     txn.batch.put(JOURNAL, &bucket.id.to_be_bytes(), &encode(&journal))
 }
 
-/// Drops the changes that nobody needs any more, and stores the journal. Deletes it if nobody
-/// follows it.
+/// Drops the changes that no consumer needs, and stores the journal. Deletes it if it has no
+/// consumers.
 pub(crate) fn trim(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -174,7 +176,8 @@ fn trim_before(
 
 /// Returns the sequence number of the first change that a subscription needs.
 pub(crate) fn first_needed(state: &Subscription, journal: &JournalRow) -> u64 {
-    // One that has reached its end stays only for its failures.
+    // A subscription that has reached its end needs no more changes, and remains only for its
+    // failures.
     if state.end.is_some_and(|end| state.cursor >= end) { journal.next } else { state.cursor }
 }
 
@@ -230,7 +233,7 @@ pub(crate) fn first_since(
     Ok(to)
 }
 
-/// Begin to watch a bucket, or note that its watch is still used.
+/// Starts a watch on a bucket, or records that it is still in use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeepWatch {
     pub(crate) bucket: BucketId,
@@ -238,7 +241,6 @@ pub(crate) struct KeepWatch {
     pub(crate) changes_max: u64,
 }
 
-/// Begins a watch, or notes that it is still used.
 impl Apply for KeepWatch {
     type Output = ();
 
@@ -250,7 +252,8 @@ impl Apply for KeepWatch {
         let first = match journal.watch {
             Some(watch) => watch.first,
             None => {
-                // Changes since an earlier watch may be missing, so its last cursor must be a gap.
+                // Changes since an earlier watch may be unrecorded. Skip a sequence number, so that
+                // its clients detect that they missed changes.
                 journal.next += u64::from(!bucket.has_journal);
                 let (kind, empty) = (WATCHED.clone(), Default::default());
                 bucket_config::add(txn, bucket.id, &mut row.settings, kind, empty)?;
@@ -263,7 +266,7 @@ impl Apply for KeepWatch {
     }
 }
 
-/// Drop the old changes of a watch, or end it.
+/// Drops the old changes of a watch, or ends the watch if it is unused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TrimWatch {
     pub(crate) bucket: BucketId,
@@ -273,7 +276,6 @@ pub(crate) struct TrimWatch {
     pub(crate) used_before_ms: UnixMs,
 }
 
-/// Drops the old changes of a watch, or ends it.
 impl Apply for TrimWatch {
     type Output = ();
     const PRIORITY: Priority = Priority::Freeing;
@@ -295,7 +297,7 @@ impl Apply for TrimWatch {
     }
 }
 
-/// Keep the journal of a bucket within the quota of its account.
+/// Shrinks the journal of a bucket to fit its account's quota.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LimitJournal {
     pub(crate) bucket: BucketId,

@@ -54,11 +54,10 @@ impl LargestRows {
 pub(crate) struct WatchRow {
     /// The first sequence number that they may read.
     pub(crate) first: u64,
-    /// When one of them has last read, to about an hour.
+    /// When a client last read, with a precision of about an hour.
     pub(crate) used_ms: UnixMs,
 }
 
-/// A target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TargetRow {
     pub(crate) settings: TargetSettings,

@@ -1,15 +1,21 @@
-//! Targets, and the subscriptions by which they follow the journals of buckets.
+//! Targets of notifications and replication, and the subscriptions through which they consume
+//! bucket journals.
 //!
-//! A bucket has one subscription for each target in its rules. It holds these rules, the cursor,
-//! and the count of its rows in `failure`.
+//! A *target* is a destination such as a webhook, a broker or another S3 server. A bucket has one
+//! *subscription* for each target in its rules, which stores those rules and a cursor into the
+//! journal. A gateway delivers the changes and then logs `AdvanceCursor`, so delivery is at least
+//! once. `crate::target_assignment` decides which gateway does that.
+//!
+//! One undeliverable change must not block all later ones. It moves to `failure`, a dead-letter
+//! queue, and the cursor advances. If the journal overflows before a change is delivered, a
+//! notification is counted as dropped. Replication instead starts a comparison of all keys with the
+//! target.
 //!
 //! Invariants:
-//! * Each change before a cursor was delivered, has a row in `failure`, or is counted as dropped.
-//!   In replication a comparison of all keys takes the place of that count.
-//! * The events of a bucket are still delivered after its rules or the bucket itself are gone.
-//! * A target with a subscription exists.
-//!
-//! Not here: the changes themselves (see `journal`), which gateway delivers (see `claims`).
+//! * Each change before a cursor was delivered, has a row in `failure`, is counted as dropped, or
+//!   is covered by a comparison.
+//! * Pending notifications are still delivered after their rules or their bucket are deleted.
+//! * A target cannot be deleted while it has subscriptions.
 
 use consensus::Priority;
 use serde::de::IgnoredAny;
@@ -42,8 +48,8 @@ const TARGETS_MAX: usize = 256;
 const SUBSCRIPTIONS_MAX: usize = 1024;
 /// Maximum number of subscriptions of one target. One command changes them all.
 const SUBSCRIPTIONS_PER_TARGET_MAX: usize = 100;
-/// Maximum number of ended subscriptions with which an account that has a quota can begin another.
-/// They keep their rules, which no bucket's footprint counts any more.
+/// An account with a quota cannot add a notification subscription while it has this many ended ones
+/// with undelivered events. These keep their rules, which no longer count as metadata usage.
 const ENDED_PER_QUOTA_MAX: usize = 8;
 /// Maximum number of failures that one command drops.
 pub(crate) const FAILURES_DROPPED_MAX: u64 = 400;
@@ -71,7 +77,8 @@ impl StoredSubscription {
             return txn.delete(SUBSCRIPTION, &row_key).map(drop);
         }
         if is_finished(state) {
-            // It only reports its dropped events, and no quota counts its rules.
+            // It remains only to report its dropped events. Remove its rules, which no quota
+            // counts.
             let rules = SubscriptionRules::Notification(Vec::new());
             return txn.put(
                 SUBSCRIPTION,
@@ -90,7 +97,7 @@ impl StoredSubscription {
         txn.delete(SUBSCRIPTION, &pair(self.bucket.0, self.id.0)).map(drop)
     }
 
-    /// Ends it because its rules are gone. Events that wait are still delivered.
+    /// Ends it because its rules were removed. Pending notifications are still delivered.
     fn end(mut self, txn: &mut Txn<'_, '_>, journal: &JournalRow) -> Result<(), StoreError> {
         if self.row.state.is_replication {
             return self.delete(txn);
@@ -140,7 +147,6 @@ fn find(
     Ok(row.map(|row| StoredSubscription { bucket, id, row }))
 }
 
-/// Returns a target.
 pub(crate) fn target(rows: &impl Rows, name: &str) -> Result<Option<TargetRow>, StoreError> {
     rows.row(TARGET, name.as_bytes())
 }
@@ -156,7 +162,7 @@ fn new_id(txn: &Txn<'_, '_>, position: usize) -> SubscriptionId {
     SubscriptionId(txn.new_id() << 8 | position as u64)
 }
 
-/// Create or replace a target.
+/// Creates or replaces a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetTarget {
     pub(crate) name: String,
@@ -186,7 +192,7 @@ impl Apply for SetTarget {
             )));
         }
 
-        // A bucket at another place may lack everything.
+        // A target at another URL may have none of the objects.
         if let Some(old) =
             old.filter(|old| old.settings.url != settings.url || old.settings.kind != settings.kind)
         {
@@ -265,8 +271,8 @@ impl Apply for ChangeTarget {
     }
 }
 
-/// Forgets what a subscription has not delivered, except for the events that its rules still ask
-/// for.
+/// Discards the failures and the dropped count of a subscription. If it has ended, its pending
+/// events are discarded too.
 fn discard(
     txn: &mut Txn<'_, '_>,
     mut subscription: StoredSubscription,
@@ -336,13 +342,15 @@ impl Apply for SetBucketRules {
                         && (&row.state.bucket, &row.state.owner)
                             == (&state.bucket, &state.owner) =>
                 {
-                    // People set a rule again after they have set up its target anew.
+                    // Users set the same rule again after recreating its target, so compare all
+                    // keys.
                     if is_replication {
                         compare(txn, bucket.id, old_id)?;
                     }
                     continue;
                 }
-                // What waits is kept. A comparison would not find every delete marker.
+                // Keep the pending changes, because a comparison would not find every delete
+                // marker.
                 Some(old) => {
                     let Subscription { cursor, end, is_retrying, failures, dropped, found, .. } =
                         old.row.state;
@@ -370,7 +378,7 @@ impl Apply for SetBucketRules {
     }
 }
 
-/// Fails if there is no room for another subscription of a target.
+/// Fails if another subscription would exceed a limit.
 fn check_count(txn: &Txn<'_, '_>, new: &Subscription) -> Result<(), StateError> {
     let all = list(txn, None)?;
     let own = all.iter().map(|it| &it.row.state).filter(|it| it.owner == new.owner);
@@ -422,8 +430,8 @@ impl Apply for AdvanceCursor {
             match failure {
                 Some(_) if is_full && !is_known => state.dropped += 1,
                 Some(mut failure) => {
-                    // A later failure of a key must not hide that it has got a delete marker,
-                    // or that earlier versions are missing.
+                    // A later failure of a key must not hide an undelivered delete marker, or that
+                    // earlier versions are missing.
                     if is_known
                         && (failure.change.is_none() || failure.complete_before.is_some())
                         && let Some(known) = txn.row::<FailedDelivery>(FAILURE, &row_key)?
@@ -442,10 +450,12 @@ impl Apply for AdvanceCursor {
             }
         }
 
-        // A gateway reads on after a gap, so its cursor does not say what it has got.
+        // A gateway continues past evicted changes, so its cursor does not prove that it delivered
+        // them.
         let missing = missing_count(state, &journal);
 
-        // A gateway that has lost its claim may be behind, and must not set anything back.
+        // A gateway that is no longer assigned to the target may be behind, and must not undo
+        // progress.
         let end = state.end.unwrap_or(journal.next);
         state.cursor = (state.cursor + missing).max(self.cursor.min(end));
         state.is_retrying &= self.is_retrying;
@@ -454,13 +464,13 @@ impl Apply for AdvanceCursor {
 
         if missing > 0 {
             note_gap(state, missing);
-            // The new comparison covers what waits, so the journal has room again.
+            // The new comparison covers the pending changes, so the journal can drop them.
             if state.is_replication {
                 (state.cursor, state.revision) = (journal.next, txn.index);
             }
         }
 
-        // A bucket that was created anew lacks everything.
+        // The target bucket was recreated, so it has none of the objects.
         if let Some(found) = self.found
             && state.found.replace(found.clone()).is_some_and(|former| former != found)
             && state.is_replication
@@ -534,7 +544,7 @@ pub(crate) fn has_failure(
     Ok(rows.seek(FAILURE, &from, Some(&to))?.is_some())
 }
 
-/// Answers `ListFailures`.
+/// Handles `ListFailures`.
 pub(crate) fn failures(
     rows: &impl Rows,
     request: &ListFailures,
@@ -557,8 +567,8 @@ pub(crate) fn oldest_pending(
     Ok(changes::changes(rows, subscription.bucket, from, to, 1)?.pop().map(|(_, change)| change))
 }
 
-/// Prepares the journals of a restored backup. Their next sequence numbers may have been used
-/// since, so each begins anew. The events that waited count as dropped.
+/// Restarts the journals of a restored backup at new sequence numbers, because the next ones may
+/// have been used since the backup. Pending changes are treated like evicted ones.
 pub(crate) fn restart_all(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
     for (row_key, old) in batch.rows::<JournalRow>(JOURNAL, &[], None, usize::MAX)? {
         let bucket = BucketId(row_key.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes)));

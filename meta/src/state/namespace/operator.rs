@@ -1,10 +1,8 @@
-//! Ozone's namespace for operators: buckets of any volume, links, quotas, and which keys are in a
-//! container.
+//! The operator's view of the namespace: buckets in any volume, links, quotas, and the mapping from
+//! containers and blocks back to keys.
 //!
-//! Commands may be repeated. Creating what already exists with the same settings succeeds, and
-//! deleting what is gone is answered with `NoSuchBucket`.
-//!
-//! Not here: volumes (see `volume`), what S3 does with buckets (see `bucket`).
+//! These commands are not deduplicated and may be applied twice. Creating a bucket that already
+//! exists with the same settings succeeds, and deleting a missing one returns `NoSuchBucket`.
 
 use std::ops::ControlFlow;
 
@@ -38,8 +36,8 @@ use crate::state::objects::schema::{
 use crate::state::objects::{listing, preimage, refcount};
 use crate::state::{RowsExt, StateError, Txn, after, end_of};
 
-/// Maximum number of further owners of a block that are shown. Any number of copies can share a
-/// block.
+/// Maximum number of additional owners that are listed for a block, which any number of copies can
+/// share.
 const OWNERS_LISTED_MAX: usize = 16;
 
 impl Apply for CreateNamespaceBucket {
@@ -81,8 +79,8 @@ pub(crate) fn unknown_user(id: UserId) -> UserInfo {
     UserInfo { display_name: id.0.clone(), id, email: None }
 }
 
-/// For a link, it changes the bucket that the link leads to. If more is
-/// used than a new quota allows, only changes that use even more are refused.
+/// For a link, this changes the target bucket. A quota may be set below the current usage, and only
+/// changes that increase the usage are then rejected.
 impl Apply for SetBucketQuota {
     type Output = ();
 
@@ -107,7 +105,7 @@ impl Apply for DeleteNamespaceBucket {
     }
 }
 
-/// Answers `ListNamespaceBuckets`. A link shows the quota and usage of its source, or none if the
+/// Handles `ListNamespaceBuckets`. A link shows the quota and usage of its source, or none if the
 /// source is gone.
 pub(crate) fn list(
     rows: &impl Rows,
@@ -173,7 +171,7 @@ fn describe(
     })
 }
 
-/// Answers `ListContainerKeys` from a range of the `block` table. All shown owners of a block are
+/// Handles `ListContainerKeys` from a range of the `block` table. All shown owners of a block are
 /// on one page.
 pub(crate) fn container_keys(
     rows: &impl Rows,
@@ -213,12 +211,12 @@ pub(crate) fn container_keys(
     Ok(page)
 }
 
-/// Answers `ListKeysOfBlocks` with the owners of these blocks. Freed blocks are left out.
+/// Handles `ListKeysOfBlocks` with the owners of these blocks. Freed blocks are left out.
 pub(crate) fn keys_of(rows: &impl Rows, blocks: &[BlockId]) -> Result<Vec<KeyOfBlock>, StoreError> {
     let mut found = Vec::new();
     for block in blocks.iter().take(PAGE_MAX as usize) {
         let row = match rows.row::<BlockRow>(BLOCK, &block.to_row_key()) {
-            // A key may need this block, but the damaged row does not tell which one.
+            // A key may need this block, but the corrupt row does not tell which one.
             Err(StoreError::Corrupt { .. }) => {
                 found.push(KeyOfBlock { block: *block, bucket: None, key: None });
                 continue;
@@ -245,7 +243,7 @@ pub(crate) fn names_in(
     table: store::Table,
     row_key: &[u8],
 ) -> (Option<String>, Option<String>) {
-    // Leave out a bucket's name that cannot be read. This happens only if a second row is damaged.
+    // Leave out a bucket's name that cannot be read. This happens only if a second row is corrupt.
     let bucket_at = |row_key: &[u8]| {
         let id = row_key.first_chunk().map(|id| BucketId(u64::from_be_bytes(*id)))?;
         name_of(rows, refcount::bucket_of(id).0).ok().flatten()
@@ -330,7 +328,7 @@ fn snapshots_with(
     bucket: BucketId,
     key: &KeyName,
 ) -> Result<String, StoreError> {
-    // Damaged rows have a report of their own.
+    // Ignore corrupt rows, which are reported separately.
     let mut showing = snapshot::list(rows, bucket)?.into_iter().filter(|(id, _)| {
         let shown = preimage::shown(rows, bucket, key, *id);
         matches!(shown, Ok(Some(row)) if row.rest.write_id == write_id)

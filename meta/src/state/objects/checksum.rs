@@ -1,9 +1,8 @@
-//! Computes the checksums of a multipart object from those of its parts.
+//! Computes the ETag and checksums of a multipart object from those of its parts.
 //!
-//! Full object: CRCs can be combined if the parts' lengths are known, others cannot. Composite: the
-//! checksum of the parts' values, one after the other.
-//!
-//! Not here: checksums of bytes (the gateway computes them).
+//! S3 has two kinds. A full-object checksum covers all bytes, and can be derived from the parts'
+//! checksums and lengths only for CRCs. A composite checksum is the checksum of the concatenated
+//! checksums of the parts. The checksums of the parts themselves come from the gateway.
 
 use md5::{Digest, Md5};
 use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Hasher};

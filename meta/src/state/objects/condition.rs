@@ -1,5 +1,5 @@
-//! Preconditions of writes and deletes. They are decided in apply, so that only one of several
-//! competing writes succeeds.
+//! Preconditions of writes and deletes, such as `If-Match`. They are evaluated in `apply`,
+//! atomically with the change, so that only one of several competing writes succeeds.
 
 use wire::om::{ObservedVersion, Rejection, WriteCondition};
 

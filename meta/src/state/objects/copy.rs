@@ -1,10 +1,12 @@
-//! Copies share the write of their source (see `refcount`), so a copy of any size writes a few rows.
+//! Server-side copies. A copy shares the blocks of its source (see `refcount`), so it writes only a
+//! few rows, whatever the object's size.
 //!
-//! The command names the version that the gateway has checked. Apply takes the blocks from that
-//! version's row and fails if the version is gone, so a copy never gets blocks that are being
-//! freed.
+//! The source can be overwritten after the gateway has checked it. The command therefore identifies
+//! the version that was checked, and `apply` takes the block list from that version's row or fails
+//! if it is gone. A copy never refers to freed blocks.
 //!
-//! Not here: copies that cannot share (the gateway reads and writes the bytes).
+//! If the blocks cannot be shared, for example because the replication differs, the command is
+//! rejected with `CannotShare` and the gateway copies the bytes.
 
 use store::StoreError;
 use wire::names::KeyName;
@@ -45,7 +47,7 @@ impl Apply for CopyKey {
         )?;
 
         let is_itself = source_bucket.id == bucket.id && self.source_key == self.key;
-        // An older version comes back as it was stored, so that this costs no bytes.
+        // Restoring an older version keeps its replication, so that the blocks can be shared.
         let is_restored =
             is_itself && source_name.is_some() && source.head.storage_class == self.storage_class;
         let replication = if is_restored { source.rest.replication } else { self.replication };
@@ -104,7 +106,8 @@ impl Apply for CopyKey {
 
 impl DirectCall for CopyKey {}
 
-/// Makes the next version of a key a holder of the write that `source` holds.
+/// Adds a reference from `key` to the write of `source`, for the version that `key` is about to
+/// get.
 pub(crate) fn share(
     txn: &mut Txn<'_, '_>,
     copy: &KeyRow,
@@ -112,7 +115,7 @@ pub(crate) fn share(
     bucket: &Bucket,
     key: &KeyName,
 ) -> Result<(), StoreError> {
-    // A copy that replaces a key's only version with the same write takes its place.
+    // A copy that replaces the key's only version with the same write inherits its reference.
     let write_id = copy.rest.write_id;
     if bucket.versioning.is_none()
         && version::current(txn, bucket.id, key)?.is_some_and(|old| old.rest.write_id == write_id)
@@ -126,8 +129,8 @@ pub(crate) fn share(
     refcount::share(txn, write_id, source, (bucket.id, key))
 }
 
-/// Returns a new version that is stored like `source`. It has its tags, owner and ACL, but only the
-/// lock that the bucket gives to every new version.
+/// Returns a new version with the data, tags, owner and ACL of `source`. It does not inherit the
+/// retention or legal hold, and gets only the bucket's default retention.
 pub(crate) fn as_stored(txn: &Txn, bucket: &Bucket, source: KeyRow) -> Result<KeyRow, StateError> {
     let KeyRow { head, mut rest } = source;
     rest.attributes.user_metadata.retain(|(name, value)| !is_copy_mark(name, value));

@@ -1,11 +1,9 @@
-//! Keys: commit and deletion.
+//! The commands that commit and delete objects.
 //!
-//! A commit is one transaction. It repeats all checks that the gateway made before it received the
-//! body, takes the blocks out of their loans, and replaces the key's current version. So readers
-//! never see a part of an object.
-//!
-//! Not here: what happens to the version that was there (see `version`), copies (see `copy`),
-//! listings (see `listing`).
+//! The bucket, the key and the quotas can all change while a gateway receives a body. A commit
+//! therefore repeats the checks that the gateway made beforehand. In the same transaction it takes
+//! the blocks out of their loans and replaces the key's current version (see `version`), so readers
+//! never see a partial object.
 
 use consensus::Priority;
 use wire::ids::{SessionId, WriteId};
@@ -31,11 +29,11 @@ use crate::state::{Bucket, StateError, Txn};
 #[derive(Clone, Copy)]
 pub(crate) struct BodyBlocks<'a> {
     pub(crate) session: SessionId,
-    /// The write that is to own them.
+    /// The write that will own them.
     pub(crate) owner: WriteId,
     /// The write under which the first blocks were staged.
     pub(crate) staged: Option<WriteId>,
-    /// The other blocks.
+    /// The blocks that were not staged.
     pub(crate) entries: &'a [BlockEntry],
 }
 
@@ -59,7 +57,8 @@ pub(crate) fn stored_size(size: u64, encryption: Option<&Encryption>) -> u64 {
 }
 
 impl BodyBlocks<'_> {
-    /// Checks the blocks and takes them from the session. `size` is the length of all together.
+    /// Validates the blocks and takes them from the session, without writing any row. `size` is the
+    /// expected total length in bytes, including staged blocks.
     pub(crate) fn take(self, txn: &Txn<'_, '_>, size: u64) -> Result<BlockTransfer, StateError> {
         let mut bytes = check_entries(self.entries)?;
         let not_on_loan = |block| match block::earlier_success(txn, self.owner, block)? {
@@ -94,8 +93,8 @@ impl BodyBlocks<'_> {
         Ok(BlockTransfer::Pending(TakenBlocks { loans, staged }))
     }
 
-    /// Gives the blocks to their owner. Returns their list if a part of it was staged, because it
-    /// then has `layout` rows already.
+    /// Transfers the blocks to their owner. If some were staged, the block list is in `layout`
+    /// rows, and a reference to these is returned.
     pub(crate) fn own(
         self,
         txn: &mut Txn<'_, '_>,
@@ -112,7 +111,7 @@ impl BodyBlocks<'_> {
         }
         layout::append(txn, write_id, staged.bytes, self.entries)?;
         if staged.bucket != bucket.id && write_id == self.owner {
-            // The bucket was created anew during the upload, so the blocks name the old one.
+            // The bucket was recreated during the upload, so the staged blocks record the old id.
             refcount::set(txn, write_id, (bucket.id, key), 1)?;
         }
 
@@ -186,7 +185,7 @@ impl Apply for CommitKey {
     }
 }
 
-/// Each key succeeds or fails by itself.
+/// Each key succeeds or fails independently.
 impl Apply for DeleteKeys {
     type Output = KeysDeleted;
     const PRIORITY: Priority = Priority::Freeing;

@@ -1,22 +1,25 @@
-//! Remembers the last tags of objects that snapshots have saved.
+//! Tracks the latest tags of objects that snapshots have preserved.
 //!
-//! Policies can allow or deny a read by an object's tags. A snapshot shows the tags of its own
-//! time, so tagging an object `class=secret` afterwards would not protect the snapshot's copy. A
-//! read must therefore also pass with the object's last tags. These are gone from the other tables
-//! once the object is deleted or overwritten, so `last_tags` keeps them.
+//! A policy can deny reads by an object's tags, but a snapshot shows the tags from when it was
+//! taken. If an object is tagged `class=secret` on Tuesday, it could still be read through Monday's
+//! snapshot. A read from a snapshot must therefore also be authorized against the object's latest
+//! tags. The other tables lose these when the object is deleted or overwritten, so `last_tags`
+//! keeps them. The `auth` crate evaluates them.
 //!
-//! An object is identified by its key and its write. It stays the same object when it is copied
-//! onto itself, rolled back or renamed. A copy under another key is another object, because its
-//! tags must not open the original.
+//! An object is identified by its key and write id (the id of the PUT or upload that stored it). It
+//! remains the same object when it is copied onto itself, rolled back or renamed. A copy under
+//! another key is a different object, because retagging the copy must not grant access to the
+//! original.
 //!
-//! A rename changes the key, and a copy onto itself may change the write. Snapshots still know the
-//! object under its old identity, so `former_names` leads from the present one to those rows.
+//! A rename changes the key, and a copy onto itself may change the write id, while snapshots still
+//! use the old identity. `former_names` therefore maps the current identity to the older ones. If
+//! `a` is snapshotted, renamed to `b` and then tagged, that table leads from `b` to the `last_tags`
+//! row of `a`, which gets the new tags.
 //!
 //! Invariants:
-//! * A row of `last_tags` exists only while saved rows of its key hold its write.
-//! * `former_names` lists exactly the rows of `last_tags` whose object has another identity now.
-//!
-//! Not here: judging the tags (the crate `auth`).
+//! * A row of `last_tags` exists only while a row saved for a snapshot (see `preimage`) has its key
+//!   and write id.
+//! * `former_names` lists exactly the rows of `last_tags` whose object now has another identity.
 
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
@@ -55,7 +58,7 @@ pub(crate) fn of(
     let tags =
         match rows.row::<LastTagsRow>(LAST_TAGS, &row_key(shown.rest.write_id, bucket, key))? {
             Some(row) => Some(row.tags),
-            // Changes before feature level 6 have left no row.
+            // Changes before feature level 6 were not recorded.
             None => live_version(rows, bucket, key, shown)?.map(|row| row.rest.state.settings.tags),
         };
     Ok(tags.filter(|tags| *tags != shown.rest.state.settings.tags))
@@ -120,7 +123,7 @@ pub(crate) fn record_move(
         return Ok(());
     }
 
-    // A copy with the same write may have been overwritten. Its tags are final.
+    // This may have overwritten a copy with the same write. That copy's tags are now final.
     for name in take_former_names(txn, &present)? {
         if let Some(row) = txn.row::<LastTagsRow>(LAST_TAGS, &name)? {
             txn.put(LAST_TAGS, &name, &LastTagsRow { present: name.clone(), ..row })?;
@@ -163,7 +166,7 @@ fn former_names(rows: &impl Rows, present: &[u8]) -> Result<Vec<ByteBuf>, StoreE
     Ok(rows.row(FORMER_NAMES, present)?.unwrap_or_default())
 }
 
-/// Writes or deletes the row of an object that has no other identity, or whose other one has ended.
+/// Writes or deletes a row of `last_tags`, and unlinks it from any newer identity.
 fn set(txn: &mut Txn<'_, '_>, name: &[u8], new: Option<LastTagsRow>) -> Result<(), StoreError> {
     let old = txn.row::<LastTagsRow>(LAST_TAGS, name)?;
     if let Some(old) = old.as_ref().filter(|old| old.present != name) {
@@ -202,7 +205,7 @@ pub(crate) fn record_untracked(
     Ok(())
 }
 
-/// Removes the row that belongs to a count in `holder`, because that count has become zero.
+/// Removes the `last_tags` row whose preimage reference count has dropped to zero.
 pub(crate) fn forget(txn: &mut Txn<'_, '_>, refcount_row_key: &[u8]) -> Result<(), StoreError> {
     if txn.level >= FeatureLevel::V0_5 {
         set(txn, refcount_row_key, None)?;

@@ -1,19 +1,25 @@
-//! Finds what the lifecycle rules of a bucket remove or move to another storage class, and moves
-//! it. Reads the bucket in pages, so each call is bounded.
+//! Finds the versions and uploads that a bucket's lifecycle rules expire or transition, and applies
+//! transitions.
+//!
+//! A bucket can be arbitrarily large, so the search returns bounded pages and a cursor. It scans
+//! three tables in this order:
 //!
 //! ```text
 //!   key             current versions
-//!   version         versions that are not current, and delete markers: by key, the newest first
-//!   upload_order    unfinished uploads
+//!   version         noncurrent versions and delete markers, by key and then newest first
+//!   upload_order    unfinished multipart uploads
 //! ```
 //!
-//! Only the rows that begin with the prefix of a rule for that table are read, and most of them only
-//! as far as their head.
+//! Only rows under the prefix of a relevant rule are read, and for most current versions only the
+//! `KeyHead` is decoded. The search runs on a read view, so each action carries a precondition that
+//! makes its command fail if the version has changed since.
 //!
-//! A damaged row is skipped. Nothing below it is found too early: fewer versions are counted
-//! than there are, and a delete marker above it stays, because its removal needs the damaged row.
+//! Corrupt rows are skipped, which never expires anything early. Older versions of the key appear
+//! to have fewer newer versions than they do, and a delete marker above the corrupt row stays,
+//! because removing it needs that row.
 //!
-//! Not here: what the rules say ([`wire::object::lifecycle`]), removing what was found (the worker).
+//! The rules are defined in [`wire::object::lifecycle`]. `workers::lifecycle` runs the search and
+//! proposes the commands.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -61,7 +67,7 @@ pub(crate) fn key_at(cursor: &SearchPlace) -> Option<String> {
 pub(crate) struct LifecycleAction {
     pub(crate) key: KeyName,
     pub(crate) target: LifecycleTarget,
-    /// Its size in bytes. That of an upload is not known.
+    /// Size in bytes, or 0 for an upload, whose size is not known here.
     pub(crate) size: u64,
     pub(crate) due: RuleDue,
     /// The storage class to which the rule moves it. None if the rule removes it.
@@ -69,20 +75,20 @@ pub(crate) struct LifecycleAction {
 }
 
 impl LifecycleAction {
-    /// Returns the condition of a command that names this.
+    /// Returns the precondition for the command that performs this action.
     pub(crate) const fn condition(&self) -> WriteCondition {
         match self.target {
             LifecycleTarget::Current(judged) => WriteCondition::IfUnchanged(judged),
             LifecycleTarget::Noncurrent(_, judged, newer) => {
                 WriteCondition::IfNoncurrent { judged, newer }
             }
-            // While versioning is suspended, a new object can have the marker's name by now.
+            // With versioning suspended, a new object may have taken the marker's id `null`.
             LifecycleTarget::LoneMarker(_) => WriteCondition::IfUnchanged(ObservedVersion::ABSENT),
             LifecycleTarget::Upload(_) => WriteCondition::None,
         }
     }
 
-    /// Returns the part of a command that moves it. None if the rule removes it.
+    /// Returns the entry for `MoveVersions`, or `None` if the action is an expiration.
     pub(crate) fn to_move(&self) -> Option<VersionMove> {
         let version = match self.target {
             LifecycleTarget::Noncurrent(name, ..) => Some(name),
@@ -110,7 +116,7 @@ pub(crate) enum LifecycleTarget {
     Upload(WriteId),
 }
 
-/// A search for everything that is removed or moved until some time.
+/// A search for all expirations and transitions that are due by `until_ms`.
 pub(crate) struct LifecycleSearch<'r> {
     pub(crate) bucket: BucketId,
     /// See `OmConfig::single_replica_classes`.
@@ -211,7 +217,7 @@ impl LifecycleSearch<'_> {
         }
     }
 
-    /// Returns to which storage class a version is moved, unless it expires before.
+    /// Returns the version's next transition, unless it expires first.
     fn transition(
         &self,
         version: &LifecycleSubject<'_>,
@@ -242,7 +248,7 @@ impl LifecycleSearch<'_> {
         }
     }
 
-    /// Reads current versions or uploads. Returns whether it reached the end of the table.
+    /// Scans current versions or uploads. Returns whether it reached the end of the range.
     fn read_table(
         &self,
         rows: &impl Rows,
@@ -290,7 +296,7 @@ impl LifecycleSearch<'_> {
             (expiry.filter(|due| due.at_ms <= self.until_ms), transition)
         };
 
-        // The tags are further back in the row.
+        // The tags are not in the head, so decode the whole row only if a rule may apply.
         if evaluate(None) != (None, None) {
             let row = KeyRow::decode(row_key, value)?;
             let (expiry, transition) = evaluate(Some(&row.rest.state.settings.tags));
@@ -326,7 +332,7 @@ impl LifecycleSearch<'_> {
         Ok(())
     }
 
-    /// Reads versions that are not current. Returns whether it reached the end of the table.
+    /// Scans noncurrent versions. Returns whether it reached the end of the range.
     fn read_versions(
         &self,
         rows: &impl Rows,
@@ -372,7 +378,7 @@ impl LifecycleSearch<'_> {
 
             if self.is_full(page) {
                 is_finished = false;
-                // Whether the marker is alone is decided when it is read again with what follows.
+                // The next page rereads a pending marker, to see whether older versions follow it.
                 *cursor = match marker.take() {
                     Some((row_key, _)) => {
                         SearchPlace { from: row_key.into(), above: None, ..*cursor }
@@ -407,8 +413,8 @@ impl LifecycleSearch<'_> {
         self.add(page, &name, LifecycleTarget::LoneMarker(marker.name()), 0, due);
     }
 
-    /// Returns whether rules keep a number of a key's versions, and the days of none of them have
-    /// passed since one became noncurrent.
+    /// Whether a version that became noncurrent at `since_ms` is still within the days of every
+    /// rule that keeps a number of this key's versions. False if there is no such rule.
     fn is_recent(&self, key: &str, since_ms: UnixMs) -> bool {
         let rules = self.rules.rules.iter().filter(|rule| {
             rule.is_enabled && key.starts_with(rule.filter.prefix.as_deref().unwrap_or(""))
@@ -419,7 +425,7 @@ impl LifecycleSearch<'_> {
             .is_some_and(|it| self.day.later(since_ms, it.days) > self.until_ms)
     }
 
-    /// Judges a version that is older than another one of its key.
+    /// Evaluates the rules for a version that has a newer version above it.
     fn evaluate_noncurrent(
         &self,
         row_key: &[u8],
@@ -435,8 +441,8 @@ impl LifecycleSearch<'_> {
         let (subject, judged, since_ms, kept_until_ms) = match &row {
             VersionRow::Object(row) => {
                 above.noncurrent = newer.saturating_add(1);
-                // A stolen source could otherwise have old replicas deleted at once, by sending new
-                // ones.
+                // Recent versions do not count against a replica. Otherwise a compromised source
+                // could get old replicas expired immediately by sending many new ones.
                 if row.rest.attributes.is_replica() {
                     newer = newer.saturating_sub(above.recent);
                 }
@@ -504,13 +510,13 @@ fn current_since(rows: &impl Rows, prefix: &[u8]) -> Result<Option<UnixMs>, Stor
         .get(KEY, &row_key)
         .and_then(|value| value.map(|value| KeyRow::decode_head(&row_key, &value)).transpose())
     {
-        // Something is there, and nothing below it may seem old.
+        // A current version exists but is corrupt, so the versions below it must not appear old.
         Err(StoreError::Corrupt { .. }) => Ok(Some(UnixMs::MAX)),
         head => Ok(head?.map(|head| head.aged_from_ms())),
     }
 }
 
-/// Keep the lifecycle worker's progress.
+/// Stores the lifecycle worker's progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoteLifecycle {
     pub(crate) progress: LifecycleRow,
@@ -543,7 +549,7 @@ impl Apply for PauseLifecycle {
 
 impl DirectCall for PauseLifecycle {}
 
-/// Move versions to other storage classes, as lifecycle rules say. Their data stays where it is.
+/// Transitions versions to other storage classes. Only their metadata changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MoveVersions {
     pub(crate) bucket: BucketRef,
@@ -556,12 +562,12 @@ pub(crate) struct VersionMove {
     pub(crate) key: KeyName,
     /// None: the visible version.
     pub(crate) version: Option<VersionName>,
-    /// Says what was judged.
+    /// Fails if the version has changed since the rule was evaluated.
     pub(crate) condition: WriteCondition,
     pub(crate) class: StorageClass,
 }
 
-/// Each version succeeds or fails by itself.
+/// Each version succeeds or fails independently.
 impl Apply for MoveVersions {
     type Output = Vec<bool>;
 

@@ -1,14 +1,12 @@
-//! Lists keys and uploads in byte order, and groups them by a delimiter.
+//! Lists keys and multipart uploads in byte order, optionally grouped by a delimiter.
 //!
-//! A common prefix is listed when its first key is found, and the scan then skips everything under
-//! it. So the cost of a page depends on what it returns, and not on how many keys a prefix hides.
-//! Only the head of a key's row is decoded.
+//! A common prefix such as `logs/` can cover millions of keys. It is emitted when its first key is
+//! found, and the scan then seeks past everything under it. The cost of a page thus depends only on
+//! what it returns. Only the `KeyHead` of each key's row is decoded.
 //!
-//! A page starts directly after `after`. If `after` is itself a common prefix, everything under it
-//! is skipped. If `after` is a name under a common prefix, that prefix is listed again if it has
-//! later keys.
-//!
-//! Not here: S3's markers and tokens (the gateway maps them to `after`).
+//! A page starts directly after `after`, which the gateway derives from S3's markers and tokens. If
+//! `after` is itself a common prefix, everything under it is skipped. If it is a key under a common
+//! prefix, that prefix is listed again, provided that it has later keys.
 
 use std::ops::ControlFlow;
 
@@ -54,7 +52,7 @@ enum ScanEnd {
     Done,
 }
 
-/// Answers `ListKeys`. It reads no more rows than the page needs.
+/// Handles `ListKeys`. It reads no more rows than the page needs.
 pub(crate) fn list_keys(
     rows: &impl Rows,
     bucket: BucketId,
@@ -144,7 +142,7 @@ pub(crate) fn text_of(table: Table, row_key: &[u8], bytes: &[u8]) -> Result<Stri
     String::from_utf8(bytes.to_vec()).map_err(|_| corrupt(table, row_key))
 }
 
-/// Answers `ListUploads`, ordered by key and then by creation.
+/// Handles `ListUploads`, ordered by key and then by creation.
 pub(crate) fn list_uploads(
     rows: &impl Rows,
     bucket: BucketId,
@@ -197,8 +195,8 @@ pub(crate) fn list_uploads(
     Ok(page)
 }
 
-/// Returns whether a listing is to continue after an upload that belongs to another key than the
-/// one that it names. An upload that is gone may have belonged to any.
+/// Whether the upload id marker belongs to a different key than the key marker. False if the upload
+/// no longer exists, because its key is then unknown.
 pub(crate) fn has_marker_of_other_key(
     rows: &impl Rows,
     bucket: BucketId,

@@ -1,17 +1,15 @@
-//! Object lock: which versions must not be deleted, and how their locks may change.
+//! S3 Object Lock: which versions are protected from deletion, and how a retention may change.
 //!
-//! Everything is decided in apply, by the command's time and the version's row, so no way into OM
-//! gets around it.
-//!
-//! Not here: who may bypass governance (the gateway asks the authorizer).
+//! These rules are enforced in `apply`, from the command's time and the version's row, so no API or
+//! background job can bypass them. The gateway decides who may bypass governance mode.
 
 use wire::clock::UnixMs;
 use wire::om::{KeySettings, Rejection, Retention, RetentionMode};
 
 use crate::state::Bucket;
 
-/// Returns the time by which retentions are judged: that of the leader, which may be earlier than
-/// OM's. A clock that is ahead would otherwise end retentions early.
+/// Returns the time against which retentions are checked: the earlier of the command's time and the
+/// leader's lock clock (`judged_ms`). A wall clock that is ahead would otherwise end them early.
 pub(crate) fn time(now_ms: UnixMs, judged_ms: Option<UnixMs>) -> UnixMs {
     judged_ms.map_or(now_ms, |judged_ms| judged_ms.min(now_ms))
 }
@@ -41,8 +39,8 @@ pub(crate) fn decide_removal(
     if is_retained || settings.legal_hold == Some(true) { Err(Rejection::Locked) } else { Ok(()) }
 }
 
-/// Fails if a retention must not take the place of another: it is weaker, and the caller cannot
-/// bypass the old one.
+/// Rejects a change that weakens an active retention or changes its mode, unless it is in
+/// governance mode and the caller bypasses governance.
 pub(crate) fn check_retention(
     old: Option<Retention>,
     new: Option<Retention>,

@@ -1,19 +1,22 @@
-//! Multipart uploads. Each part has its own row, and Complete makes a version out of the parts.
+//! Multipart uploads. Each part has its own row, and `CompleteUpload` assembles them into a
+//! version.
 //!
 //! ```text
-//!   create --> in progress --complete--> completed (answers the same list again) --expire--> gone
-//!                  |  \--commit_part: replaces and retires an earlier part of that number
-//!                  +--abort--> gone; parts through the queue
+//!   CreateUpload --> in progress --CompleteUpload--> completed --ExpireUploads--> gone
+//!                      |  `--CommitPart: adds a part, or replaces the one with its number
+//!                      `--AbortUpload--> gone; the work queue releases the parts
 //! ```
 //!
-//! The blocks of a part belong to the upload's write id as soon as the part is committed. So
-//! Complete rewrites no `block` row. It writes the block list and the version, and leaves the part
-//! rows to the queue. Complete, Abort and new parts are applied in the order of the log, so each
-//! race has one winner.
+//! An upload can have 10,000 parts, and must still complete in one bounded command. The blocks of a
+//! part therefore belong to the upload as soon as the part is committed, so completion rewrites no
+//! `block` row. It writes the block list and the version, and leaves the part rows and the blocks
+//! of unused parts to the work queue.
 //!
-//! Invariant: a completed upload accepts no parts, so a late part never changes the object.
+//! A completed upload keeps its row until the leader expires it, so that a client that retries the
+//! completion gets the same reply.
 //!
-//! Not here: when a completed upload is forgotten (the leader decides).
+//! Invariant: a completed or aborted upload accepts no parts, so a late part never changes the
+//! object. The order of the log decides all races between these commands.
 
 use std::iter::Peekable;
 use std::ops::ControlFlow;
@@ -53,7 +56,7 @@ use crate::state::objects::schema::{
 use crate::state::objects::version::{self, ChangeCause};
 use crate::state::{Bucket, RowsExt, StateError, Txn, end_of};
 
-/// Maximum number of completed uploads that one command forgets. Each takes four rows.
+/// Maximum number of completed uploads that one command expires. Each takes four rows.
 pub(crate) const UPLOADS_EXPIRED_MAX: usize = 100;
 /// Maximum number of block entries in the row of a part. A longer list has `layout` rows to which
 /// Complete refers, so that 10,000 parts of any size fit one command.
@@ -92,15 +95,14 @@ impl Apply for CreateUpload {
 
     fn apply(self, txn: &mut Txn) -> Result<WriteId, StateError> {
         let bucket = bucket::check(txn, txn.current, &self.bucket)?;
-        // Refuse what Complete would refuse. The default retention is added then.
+        // Reject what Complete would reject. The default retention is added then.
         lock::settings_of_new(&bucket, self.options.settings.clone(), txn.retention_ms)?;
         let upload = self.context.write_id();
         if self.attributes.copy_of().is_some() {
             abort_earlier_attempt(txn, &bucket, &self)?;
         }
 
-        // The objects of a bucket with all the keys that it may have can still be overwritten, by
-        // one upload each.
+        // A bucket at its key quota still allows overwrites, with one upload per object.
         let is_exempt = bucket.quota.count.is_none() || is_sole_overwrite(txn, &bucket, &self.key)?;
         upload_usage::begin(txn, &bucket, upload, is_exempt)?;
 
@@ -128,8 +130,8 @@ impl Apply for CreateUpload {
 
 impl DirectCall for CreateUpload {}
 
-/// Aborts the upload that an interrupted attempt at the same copy has left. Its sender may have
-/// died, and nobody else can tell it from a client's upload.
+/// Aborts the upload that an interrupted attempt at the same copy left behind. Its sender may have
+/// crashed, and nothing else can distinguish it from a client's upload.
 fn abort_earlier_attempt(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -158,20 +160,20 @@ fn abort_earlier_attempt(
     Ok(())
 }
 
-/// Returns what an upload adds to its bucket's footprint. Its key is in two rows until it is
+/// Returns what an upload adds to its bucket's metadata usage. Its key is in two rows until it is
 /// completed.
 fn stored_bytes(row: &UploadRow) -> usize {
     let of_order = if row.completed.is_none() { row.key.as_bytes().len() } else { 0 };
     encode(row).len() + of_order + OVERHEAD_BYTES
 }
 
-/// Returns what a part of this size adds to its bucket's footprint. The row of a full part is
+/// Returns what a part of this size adds to its bucket's metadata usage. The row of a full part is
 /// negligible beside its bytes, which the quota counts.
 fn part_metadata_bytes(size: u64) -> usize {
     if size < PART_BYTES_MIN { OVERHEAD_BYTES } else { 0 }
 }
 
-/// Returns what an upload in progress adds to its bucket's footprint, with its parts.
+/// Returns what an upload in progress adds to its bucket's metadata usage, with its parts.
 fn metadata_bytes_with_parts(
     txn: &Txn<'_, '_>,
     upload: WriteId,
@@ -353,12 +355,13 @@ impl Apply for CompleteUpload {
 
 impl DirectCall for CompleteUpload {}
 
-/// Whether a Complete for a completed upload asks for the object that the upload became.
+/// Whether a `CompleteUpload` for an already completed upload describes the same object.
 ///
-/// A client that lost the first answer gets it again, even if the key was overwritten or deleted
-/// since. If it heard that the upload is gone, it would upload everything again and overwrite newer
-/// data. A different list of parts must not succeed, because it was not stored. The rows of the
-/// parts are gone by now, but the object's ETag is a digest of their ETags in order.
+/// A client that lost the first reply gets it again, even if the key was overwritten or deleted
+/// since. If it got `NoSuchUpload`, it would upload everything again and overwrite newer data. A
+/// different list of parts must fail, because that object was never stored. The part rows may be
+/// gone by now, so the lists are compared through the object's ETag, which is a digest of the
+/// parts' ETags in order.
 fn is_repeat(command: &CompleteUpload, completed: &UploadCompleted) -> bool {
     let etags: Option<Vec<Etag>> = named_parts(&command.parts).map(|part| part.etag).collect();
     let denies = |known: &Checksum| {
@@ -373,8 +376,8 @@ fn is_repeat(command: &CompleteUpload, completed: &UploadCompleted) -> bool {
         && !completed.checksum.as_ref().is_some_and(denies)
 }
 
-/// Returns the parts that Complete names. A client that sent a part twice may name both ETags. The
-/// later one counts.
+/// Returns the requested parts without duplicates. A client that uploaded a part twice may list
+/// both ETags, and the later entry is used.
 fn named_parts(parts: &[CompletedPart]) -> impl Iterator<Item = &CompletedPart> {
     let next = parts.iter().skip(1).map(Some).chain([None]);
     parts
@@ -384,8 +387,8 @@ fn named_parts(parts: &[CompletedPart]) -> impl Iterator<Item = &CompletedPart> 
         .map(|(part, _)| part)
 }
 
-/// Marks the upload as completed. It is no longer listed and accepts no parts, but answers repeated
-/// calls for a while.
+/// Marks the upload as completed. It is no longer listed and accepts no parts, but its row stays
+/// until it expires, to serve retries.
 fn finish(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -402,7 +405,7 @@ fn finish(
     txn.put(UPLOAD_DONE, &txn.index.to_be_bytes(), &done)
 }
 
-/// Returns the rows of the parts that Complete names, in order.
+/// Returns the rows of the requested parts, in order.
 fn chosen_parts(
     rows: &impl Rows,
     command: &CompleteUpload,
@@ -582,7 +585,7 @@ impl Apply for AbortUpload {
 
 impl DirectCall for AbortUpload {}
 
-/// Ends an upload in progress, and frees what it counts.
+/// Aborts an upload in progress, and subtracts it from the usage counters.
 fn abort(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -611,7 +614,7 @@ pub(crate) fn drop_upload(
     work_queue::queue(txn, Work::Parts { upload, used: Vec::new() })
 }
 
-/// Forget completed uploads.
+/// Deletes the rows of uploads that were completed before a cutoff.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExpireUploads {
     /// Row keys in `upload_done`.
@@ -620,7 +623,7 @@ pub(crate) struct ExpireUploads {
     pub(crate) completed_before_ms: UnixMs,
 }
 
-/// Forgets completed uploads that are older than the leader's setting allows.
+/// Returns how many uploads it expired.
 impl Apply for ExpireUploads {
     type Output = u32;
     const PRIORITY: Priority = Priority::Freeing;

@@ -1,19 +1,33 @@
-//! What keys were when snapshots were taken. A key's row is saved before its first change.
+//! Preimages: the old rows of keys, preserved copy-on-write for bucket snapshots.
+//!
+//! Copying a bucket for each snapshot would take time and space in proportion to its size. Instead,
+//! a snapshot is a single row, and its id is the Raft index at which it was taken. Before a key
+//! changes for the first time after the newest snapshot, its row is saved under (key, id of that
+//! snapshot). This is the *preimage*, stored in the table `past`. An empty preimage records that
+//! the key did not exist. Snapshots cover only the current version of each key.
+//!
+//! To read a key in snapshot S, take its first preimage with an id of S or higher: the key did not
+//! change between S and that preimage. If there is none, the key has not changed since S, and its
+//! live row applies.
 //!
 //! ```text
-//!   snapshots     3         5         8
-//!   past: a                 (5: v1)   (8: absent)     key: a = v2
-//!   a is          v1        v1        absent
+//!   command       preimage written   read of `a` in this snapshot, after all six commands
+//!   put a = v1
+//!   snapshot 3                       finds (a, 5): v1
+//!   snapshot 5                       finds (a, 5): v1
+//!   delete a      (a, 5) = v1
+//!   snapshot 8                       finds (a, 8): not found
+//!   put a = v2    (a, 8) = absent
 //! ```
 //!
-//! A snapshot shows a key's first saved row at or above its own id, or else the present row. So one
-//! row can serve several snapshots, and outlives the one whose id it has.
+//! A change thus writes at most one preimage, however many snapshots exist. One preimage can serve
+//! several snapshots and outlive the one whose id it has: if snapshot 5 is deleted, snapshot 3
+//! still needs (a, 5). `snapshots::sweep` removes the preimages that no snapshot needs.
 //!
 //! Invariants:
-//! * What a snapshot shows never changes.
-//! * A saved object is a holder of its write.
-//!
-//! Not here: taking snapshots (see `snapshot`), dropping saved rows (see `sweep`).
+//! * The contents of a snapshot never change.
+//! * The preimage of an object counts as a reference to the object's data, which keeps its blocks
+//!   alive (see `refcount`).
 
 use store::{Rows, StoreError};
 use wire::ids::{BucketId, SnapshotId};
@@ -27,7 +41,7 @@ use crate::state::objects::schema::{KEY, KeyRow, key_row_key, preimage_row_key};
 use crate::state::objects::{listing, refcount};
 use crate::state::{Bucket, RowsExt, Txn, after};
 
-/// An id above that of every snapshot. What it shows is the present.
+/// An id above that of every snapshot. Reading at this id returns the live state.
 pub(crate) const PRESENT: SnapshotId = SnapshotId(u64::MAX);
 
 /// Returns the object that a key has in a snapshot.
@@ -45,12 +59,12 @@ pub(crate) fn shown(
     rows.get(KEY, &row_key)?.map(|value| KeyRow::decode(&row_key, &value)).transpose()
 }
 
-/// Returns the range of the saved rows of a key from a snapshot on.
+/// Returns the row key range of a key's preimages with snapshot ids of `from` or higher.
 pub(crate) fn range(bucket: BucketId, key: &KeyName, from: SnapshotId) -> (Vec<u8>, Vec<u8>) {
     [from, PRESENT].map(|id| preimage_row_key(bucket, key.as_bytes(), id)).into()
 }
 
-/// Decodes a saved row. Returns None if the key had no object.
+/// Decodes a preimage. Returns None if the key had no object.
 pub(crate) fn decode(row_key: &[u8], value: &[u8]) -> Result<Option<KeyRow>, StoreError> {
     if value.is_empty() {
         return Ok(None);
@@ -58,13 +72,13 @@ pub(crate) fn decode(row_key: &[u8], value: &[u8]) -> Result<Option<KeyRow>, Sto
     KeyRow::decode(row_key, value).map(Some).map_err(|_| corrupt(PREIMAGE, row_key))
 }
 
-/// Returns the key that a row key of `past` names.
+/// Returns the object key in the row key of a preimage.
 pub(crate) fn key_of(row_key: &[u8]) -> Result<KeyName, StoreError> {
     let name = row_key.get(size_of::<BucketId>()..).and_then(listing::unescaped);
     name.and_then(|name| KeyName::from_bytes(&name).ok()).ok_or_else(|| corrupt(PREIMAGE, row_key))
 }
 
-/// Saves the row of a key that is about to change, unless all snapshots have their row.
+/// Saves the preimage of a key that is about to change, unless the newest snapshot already has one.
 pub(crate) fn save(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -91,7 +105,8 @@ pub(crate) fn save(
         return txn.put_bytes(PREIMAGE, &row_key, &value);
     };
 
-    // The present will say the same. So keys that come and go leave no rows, which no quota bounds.
+    // After this deletion, the live state also says "absent", so a last, empty preimage is
+    // redundant. Dropping it keeps short-lived keys from leaving rows that no quota limits.
     if is_deletion
         && value.is_empty()
         && txn.first_row_key(PREIMAGE, &after(&found), &end)?.is_none()
@@ -101,8 +116,8 @@ pub(crate) fn save(
     Ok(())
 }
 
-/// Returns whether the objects that are saved for a snapshot count against the quota of keys. Those
-/// of snapshots from before feature level 6 were never added, so they must not be subtracted.
+/// Whether the preimages of this snapshot count towards the key quota. Those of snapshots from
+/// before feature level 6 were never added, so they must not be subtracted.
 pub(crate) fn is_counted(rows: &impl Rows, snapshot: SnapshotId) -> Result<bool, StoreError> {
     let first: Option<u64> = rows.row(META, META_FIRST_COUNTED_SNAPSHOT)?;
     Ok(first.is_some_and(|first| snapshot.0 >= first))
@@ -132,7 +147,7 @@ fn note_change(txn: &mut Txn<'_, '_>, bucket: &Bucket) -> Result<(), StoreError>
     Ok(())
 }
 
-/// Returns whether two states of a key agree in all that a rollback brings back.
+/// Whether two states of a key are equal in everything that a rollback restores.
 pub(crate) fn is_same(one: Option<&KeyRow>, other: Option<&KeyRow>) -> bool {
     fn restored(KeyRow { head, rest }: &KeyRow) -> impl PartialEq {
         let mut attributes = rest.attributes.clone();

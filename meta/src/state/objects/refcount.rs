@@ -1,21 +1,35 @@
-//! Counts the versions that share the data of a write.
+//! Reference counts for writes whose data is shared by several versions.
 //!
-//! A copy has the write id and the block list of its source, so it changes no row of a block.
-//! `holder` has a count for each key with versions of such a write. A write without rows there is
-//! held once, by the key that its blocks name.
+//! A *write* is the data that one PUT or multipart upload stored. Copies, renames and snapshots
+//! reuse its write id and block list instead of duplicating the bytes. If `a` is copied to `b`,
+//! deleting `a` must therefore not free the blocks. A count per block would make the cost of a copy
+//! proportional to the object's size, so references are counted per write.
 //!
-//! The rows that snapshots have saved are holders too. They are counted under another bucket id
-//! (see [`saved`]), so two seeks tell whether only the snapshots of a bucket hold a write.
+//! The table `REFCOUNT` (stored as `holder`) maps (write id, bucket, key) to the number of that
+//! key's versions that refer to the write. Having a row per key also shows which keys a lost block
+//! affects. Most writes are never shared and have no rows. They have one implicit reference, from
+//! the key that is recorded in their blocks' rows.
+//!
+//! Preimages, the old rows that are saved for snapshots, are references too. They are counted under
+//! a variant of the bucket id (see [`saved`]), so two seeks tell whether only snapshots keep a
+//! write alive in a bucket. Its size is then charged to the bucket as `snapshot_bytes`.
+//!
+//! ```text
+//!   command               rows of write W
+//!   put a                 none
+//!   copy a to b           a: 1, b: 1
+//!   snapshot, delete a    b: 1, preimage of a: 1
+//!   delete b              preimage of a: 1           the size now counts as snapshot bytes
+//!   delete the snapshot   none, after the sweep      the blocks are released
+//! ```
 //!
 //! Invariants:
-//! * If a write has rows, their counts are the numbers of versions that have its data.
-//! * Its rows stay until it is released, because its last holder may have another name than its
-//!   blocks.
+//! * If a write has rows, they count exactly the versions and preimages that refer to it.
+//! * The last row stays even when its count is 1, because its key may differ from the one that the
+//!   blocks record.
 //!
-//! A legacy row in `shared_write` counts the versions of one key. Such a count moves here when it
-//! first changes.
-//!
-//! Not here: what happens to a write without holders (see `deletion`).
+//! Older releases counted the versions of one key in `shared_write`. Such a count is migrated when
+//! it first changes. `blocks::deletion` releases the blocks of a write without references.
 
 use store::{Rows, StoreError};
 use wire::ids::{BucketId, WriteId};
@@ -28,23 +42,22 @@ use crate::state::objects::schema::{
 };
 use crate::state::{Bucket, RowsExt, Txn, end_of};
 
-/// A bucket and a key.
 pub(crate) type KeyPath<'a> = (BucketId, &'a KeyName);
 
-/// The bit of a bucket id that marks the counts of saved rows. No Raft index is so high.
+/// The bit of a bucket id that marks the counts of preimages. Real bucket ids never have it set.
 const SAVED_BIT: u64 = 1 << 63;
 
-/// Returns the id under which the saved rows of a bucket are counted.
+/// Returns the id under which the preimages of a bucket are counted.
 pub(crate) const fn saved(bucket: BucketId) -> BucketId {
     BucketId(bucket.0 | SAVED_BIT)
 }
 
-/// Returns the bucket that an id in `holder` means, and whether it counts saved rows.
+/// Splits a bucket id from `REFCOUNT` into the real id and whether the row counts preimages.
 pub(crate) const fn bucket_of(id: BucketId) -> (BucketId, bool) {
     (BucketId(id.0 & !SAVED_BIT), id.0 & SAVED_BIT != 0)
 }
 
-/// Returns the first key that holds a write under this bucket id, even if its count is unreadable.
+/// Returns the first key under this bucket id that refers to a write, even if its row is corrupt.
 pub(crate) fn first_in(
     rows: &impl Rows,
     write_id: WriteId,
@@ -55,7 +68,7 @@ pub(crate) fn first_in(
     Ok(row_key.and_then(|row_key| refcount_of_row_key(&row_key)).map(|(_, _, key)| key))
 }
 
-/// Returns whether saved rows of a bucket hold a write, and none of its versions does.
+/// Whether preimages of the bucket refer to the write, but none of its versions does.
 pub(crate) fn is_only_saved(
     rows: &impl Rows,
     write_id: WriteId,
@@ -70,7 +83,8 @@ pub(crate) fn count_saved(txn: &mut Txn<'_, '_>, bucket: &Bucket, snapshot_bytes
     txn.usage.add(bucket, UsageRow { snapshot_bytes, ..UsageRow::default() });
 }
 
-/// Adds a version or saved row of the key `copy` to the holders of a write that `source` holds.
+/// Adds a reference from `copy` to a write. If the write has no rows yet, the implicit reference
+/// from `source` is made explicit first.
 pub(crate) fn share(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -85,7 +99,7 @@ pub(crate) fn share(
     set(txn, write_id, copy, count + 1)
 }
 
-/// Removes a version of a key from the holders of a write. Returns whether it was the last one.
+/// Drops a version's reference to its write. Returns whether it was the last reference.
 pub(crate) fn release(
     txn: &mut Txn<'_, '_>,
     row: &KeyRow,
@@ -109,7 +123,8 @@ pub(crate) fn release(
     Ok(is_last)
 }
 
-/// Like [`release`] for a saved row. `bucket` is the one in `path`, unless that was deleted.
+/// Like [`release`], for a preimage. `bucket` is the bucket with this `id`, or `None` if it was
+/// deleted.
 pub(crate) fn release_saved(
     txn: &mut Txn<'_, '_>,
     row: &KeyRow,
@@ -130,7 +145,7 @@ pub(crate) fn release_saved(
     Ok(is_last)
 }
 
-/// Takes one from the `count` of a key. Returns whether the write has no holder left.
+/// Decrements the `count` of a key. Returns whether the write has no references left.
 fn decrease(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -138,7 +153,7 @@ fn decrease(
     count: Option<u64>,
 ) -> Result<bool, StoreError> {
     let Some(count) = count else {
-        // Only damage or a bug leads here, so the data is kept.
+        // This indicates corruption or a bug, so keep the data.
         tracing::error!(%write_id, "a version is not among the holders of its write");
         return Ok(false);
     };
@@ -147,7 +162,7 @@ fn decrease(
     Ok(!has_rows(txn, write_id)? || wire::planted::shared_write_freed_early())
 }
 
-/// Sets how many versions of a key hold a write.
+/// Sets the number of references from a key to a write.
 pub(crate) fn set(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -164,13 +179,13 @@ pub(crate) fn set(
     }
 }
 
-/// Returns whether a write has rows in `holder`.
+/// Whether a write has explicit reference counts.
 pub(crate) fn has_rows(rows: &impl Rows, write_id: WriteId) -> Result<bool, StoreError> {
     let prefix = write_id.to_row_key();
     Ok(rows.seek(REFCOUNT, &prefix, Some(&end_of(&prefix)))?.is_some())
 }
 
-/// Returns the first `count_max` keys that hold a write. Empty if the write has no rows.
+/// Returns the first `count_max` keys that refer to a write. Empty if the write has no rows.
 pub(crate) fn list(
     rows: &impl Rows,
     write_id: WriteId,
@@ -183,7 +198,7 @@ pub(crate) fn list(
     Ok(holders.map(|(_, bucket, key)| (bucket, key)).collect())
 }
 
-/// Removes a write's row from `shared_write`. Returns the number of versions that hold the write.
+/// Removes a write's legacy row from `shared_write` and returns its count, or 1 if there is none.
 fn take_old_count(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<u64, StoreError> {
     let row_key = write_id.to_row_key();
     let Some(count) = txn.row(SHARED_WRITE, &row_key)? else { return Ok(1) };

@@ -1,4 +1,4 @@
-//! A rename is a copy and a deletion in one command, so no reader sees both names or neither.
+//! Atomic rename: a copy and a deletion in one command, so no reader sees both names or neither.
 
 use wire::cluster::upgrade::FeatureLevel;
 use wire::om::{KeyCommitted, Rejection, RenameKey, WriteCondition, WriteContext};
@@ -47,7 +47,7 @@ impl Apply for RenameKey {
         let committed =
             KeyCommitted { version: row.rest.version, modified_ms: row.head.modified_ms };
 
-        // Quotas judge only the sum of both changes.
+        // Check quotas only against the net effect of both changes.
         txn.ignores_quotas = true;
         version::replace_current(txn, &bucket, &key, ChangeCause::Copy, condition, |txn| {
             copy::share(txn, &row, (bucket.id, &source_key), &bucket, &key)?;

@@ -18,13 +18,13 @@ use crate::state::{Bucket, RowsExt};
 pub(crate) enum StatusUse {
     /// A client asks about this version.
     Display,
-    /// A lifecycle rule would remove it. It then also waits for the change that made it noncurrent,
-    /// and for any failure of its key.
+    /// A lifecycle rule wants to remove it. The change that made it noncurrent must then be
+    /// replicated too, and any failed delivery of its key counts.
     Removal,
 }
 
-/// Returns the worst state of a version at the targets whose rules ask for it, or None if there are
-/// none.
+/// Returns the worst status of a version among the targets whose rules match it, or `None` if no
+/// rule matches.
 pub(crate) fn replication_status(
     rows: &impl Rows,
     bucket: &Bucket,

@@ -42,14 +42,14 @@ pub(crate) const PART: Table = Table::new(10, "part");
 pub(crate) const VERSION: Table = Table::new(26, "version");
 /// bucket id, key -> [`VersionOrder`]: where the version `null` is in `version`, if it is there.
 pub(crate) const NULL_VERSION: Table = Table::new(27, "null_version");
-/// write id -> how many versions of a key have the data of this write, if there are several. Legacy
-/// rows: no command adds one.
+/// write id -> how many versions of one key share this write, if there are several. Only older
+/// releases added such rows.
 pub(crate) const SHARED_WRITE: Table = Table::new(28, "shared_write");
 
-/// write id, bucket id, key -> how many versions of the key have the data of a shared write.
-/// With the highest bit of the bucket id set, it counts the key's rows in `past`.
+/// write id, bucket id, key -> how many versions of the key refer to a shared write. If the highest
+/// bit of the bucket id is set, it counts the key's preimages instead.
 pub(crate) const REFCOUNT: Table = Table::new(36, "holder").since(FeatureLevel::V0_4);
-/// The key of a count of saved rows in `holder` -> [`LastTagsRow`].
+/// The row key of a preimage count in `REFCOUNT` -> [`LastTagsRow`].
 pub(crate) const LAST_TAGS: Table = Table::new(44, "last_tags").since(FeatureLevel::V0_5);
 /// [`LastTagsRow::present`] -> the row keys of the other rows in `last_tags` that have this value.
 pub(crate) const FORMER_NAMES: Table = Table::new(45, "former_names").since(FeatureLevel::V0_5);
@@ -67,19 +67,19 @@ pub(crate) struct KeyRest {
     /// See `KeyInfo::part_checksums`.
     #[serde(default)]
     pub(crate) part_checksums: ByteBuf,
-    /// The default is not written, so that the bytes are the same as from former versions.
+    /// Omitted if it is the default, so that the encoding matches that of older releases.
     #[serde(default, skip_serializing_if = "KeyState::is_default")]
     pub(crate) state: KeyState,
 }
 
-/// What changes after a version was written.
+/// The mutable part of a version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyState {
     pub(crate) settings: KeySettings,
-    /// The Raft index of the last change of the settings, or 0. Background work that judged the row
-    /// by its settings names it in its command, so that apply sees whether they have changed since.
+    /// The Raft index of the last change of the settings, or 0. A background job includes the value
+    /// that it saw in its command, so that `apply` can detect a concurrent change.
     pub(crate) changed_index: u64,
-    /// Since when it is not the current version. A new tag of a replica sets it anew.
+    /// When the version became noncurrent. Adding a tag to a replica resets this time.
     pub(crate) noncurrent_ms: Option<UnixMs>,
     /// See [`KeyInfo::renamed_by`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -123,7 +123,7 @@ impl KeyRow {
         decode(KEY, row_key, &expand(KEY, row_key, value)?)
     }
 
-    /// Returns the place among the versions of its key.
+    /// Returns its sort position among the versions of its key.
     pub(crate) fn order(&self) -> VersionOrder {
         self.rest.version.at(self.head.modified_ms)
     }
@@ -231,7 +231,7 @@ pub(crate) struct UploadRow {
     pub(crate) replication: Replication,
     pub(crate) attributes: KeyAttributes,
     pub(crate) checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// The answer to Complete, once the upload is completed. A repeated Complete gets it again.
+    /// The reply to `CompleteUpload`, once the upload is completed. Retries get it again.
     pub(crate) completed: Option<UploadCompleted>,
     #[serde(default, skip_serializing_if = "UploadOptions::is_default")]
     pub(crate) options: UploadOptions,
@@ -278,7 +278,7 @@ pub(crate) struct PartRow {
 }
 
 impl PartRow {
-    /// Returns what stands for the part in the block list of its object.
+    /// Returns the items that represent the part in its object's block list.
     pub(crate) fn items(&self) -> impl Iterator<Item = LayoutItem> {
         self.blocks.iter().copied().map(LayoutItem::Block).chain(self.layout.map(LayoutItem::Part))
     }
@@ -297,26 +297,26 @@ impl PartRow {
 /// What the lifecycle worker did, and where it continues after a crash or under a new leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LifecycleRow {
-    /// The last bucket that it has looked at.
+    /// The last bucket that it scanned.
     pub(crate) bucket: Option<BucketName>,
-    /// Its id, and where it continues there. None if it has finished.
+    /// That bucket's id and the cursor in it. `None` if the bucket is finished.
     pub(crate) place: Option<(BucketId, SearchPlace)>,
-    /// All that it has removed.
+    /// Totals of what it has removed.
     pub(crate) removed: LifecycleCounts,
 }
 
-/// Where the search for what lifecycle rules remove continues in a bucket.
+/// The cursor of a lifecycle scan in a bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SearchPlace {
     /// Which of the tables is read: 0 `key`, 1 `version`, 2 `upload_order`.
     pub(crate) table: u8,
     /// The row key. Empty: at the beginning of the table.
     pub(crate) from: ByteBuf,
-    /// The versions of a key above this place, if it is between them.
+    /// The newer versions already seen, if the cursor is between two versions of one key.
     pub(crate) above: Option<VersionsAbove>,
 }
 
-/// The versions of a key that are newer than the next one.
+/// Summary of the versions of a key that a lifecycle scan has passed, all newer than the next one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionsAbove {
     /// What the row keys of the key's versions begin with.
@@ -326,8 +326,8 @@ pub(crate) struct VersionsAbove {
     pub(crate) modified_ms: Option<UnixMs>,
     /// How many of them are objects that are not current.
     pub(crate) noncurrent: u32,
-    /// How many of those have become noncurrent too recently to push a replica out of the versions
-    /// that a rule keeps. Not encoded if it is 0, as in earlier versions of the program.
+    /// How many of those became noncurrent too recently to count against a replica in a rule that
+    /// keeps a number of versions. Omitted if 0, so that the encoding matches older releases.
     #[serde(default, skip_serializing_if = "is_zero_count")]
     pub(crate) recent: u32,
 }
@@ -336,7 +336,7 @@ fn is_zero_count(count: &u32) -> bool {
     *count == 0
 }
 
-/// What has become of an object that a snapshot has saved.
+/// The latest identity and tags of an object that a snapshot has preserved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastTagsRow {
     /// The row key for its last write and key. It differs from the row's own after a rename or a
@@ -345,12 +345,11 @@ pub(crate) struct LastTagsRow {
     pub(crate) tags: Vec<(String, String)>,
 }
 
-/// Returns the MessagePack of a row of `key` or `version`, which may be stored in short.
+/// Returns the MessagePack of a row of `key` or `version`, which may be compressed (`short_row`).
 fn expand<'v>(table: Table, row_key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>, StoreError> {
     short_row::expand(value).ok_or_else(|| corrupt(table, row_key))
 }
 
-/// Row key of a key.
 pub(crate) fn key_row_key(bucket: BucketId, key: &[u8]) -> Vec<u8> {
     [&bucket.to_be_bytes(), key].concat()
 }
@@ -370,19 +369,18 @@ pub(crate) fn versions_prefix(bucket: BucketId, key: &[u8]) -> Vec<u8> {
     row_key
 }
 
-/// The place of the version that a row key of `version` names.
+/// Returns the sort position in a row key of `version`.
 pub(crate) fn version_order_of(row_key: &[u8]) -> Option<VersionOrder> {
     row_key.last_chunk().map(|bytes| VersionOrder::from_be_bytes(bytes.map(|byte| !byte)))
 }
 
-/// Row key of a saved row.
+/// Row key of a preimage.
 pub(crate) fn preimage_row_key(bucket: BucketId, key: &[u8], snapshot: SnapshotId) -> Vec<u8> {
     let mut row_key = versions_prefix(bucket, key);
     row_key.extend(snapshot.to_be_bytes());
     row_key
 }
 
-/// Row key of an upload.
 pub(crate) fn upload_row_key(bucket: BucketId, upload: WriteId) -> [u8; 24] {
     let mut row_key = [0; 24];
     row_key[..8].copy_from_slice(&bucket.to_be_bytes());
@@ -399,7 +397,6 @@ pub(crate) fn upload_order_row_key(bucket: BucketId, key: &[u8], created_index: 
     row_key
 }
 
-/// Row key of a part.
 pub(crate) fn part_row_key(upload: WriteId, part: u32) -> [u8; 20] {
     let mut row_key = [0; 20];
     row_key[..16].copy_from_slice(&upload.to_row_key());
@@ -407,12 +404,12 @@ pub(crate) fn part_row_key(upload: WriteId, part: u32) -> [u8; 20] {
     row_key
 }
 
-/// Row key of a key that holds a write.
+/// Row key of the count of a key's references to a write.
 pub(crate) fn refcount_row_key(write_id: WriteId, (bucket, key): (BucketId, &KeyName)) -> Vec<u8> {
     [&write_id.to_row_key()[..], &bucket.to_be_bytes(), key.as_bytes()].concat()
 }
 
-/// Returns the write, bucket and key in a row key of `holder`.
+/// Returns the write, bucket and key in a row key of `REFCOUNT`.
 pub(crate) fn refcount_of_row_key(row_key: &[u8]) -> Option<(WriteId, BucketId, KeyName)> {
     let (write_id, rest) = row_key.split_first_chunk()?;
     let (bucket, key) = rest.split_first_chunk()?;

@@ -1,6 +1,5 @@
-//! Changes the settings of a version: its tags, retention, legal hold and ACL. This writes no data.
-//!
-//! Not here: which locks may change (see `lock`).
+//! Changes the tags, retention, legal hold or ACL of a version, without touching its data. `lock`
+//! decides which changes of a retention are allowed.
 
 use wire::om::{
     ChangeSettings, EventType, Rejection, SettingsChange, SettingsChanged, WriteContext,
@@ -43,8 +42,9 @@ impl Apply for ChangeSettings {
         };
         match self.change {
             SettingsChange::Tags(tags) => {
-                // A new tag can make a lifecycle rule apply, and the source of a replica is not
-                // trusted. So that rule's days count from now.
+                // A new tag can make a lifecycle rule match, and the source of a replica is not
+                // trusted. Restart the noncurrent age, so that the rule cannot expire it
+                // immediately.
                 if let Some(since_ms) = &mut row.rest.state.noncurrent_ms
                     && row.rest.attributes.is_replica()
                     && tags.iter().any(|tag| !settings.tags.contains(tag))

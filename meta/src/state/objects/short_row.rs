@@ -1,7 +1,8 @@
-//! Shortens the rows of `key` and `version`, which are most of the state.
+//! Dictionary compression for the rows of `key` and `version`, which are most of the state.
 //!
-//! More than a third of such a row is the same few names, such as `FullObject`, and a canonical id
-//! in hexadecimal. A short row has numbers for the names, and the id as bytes:
+//! More than a third of such a row consists of a few recurring strings, such as `FullObject`, and
+//! the owner's canonical id in hexadecimal. A compressed ("short") row replaces the strings with
+//! numbers from a fixed dictionary, and stores the id in binary:
 //!
 //! ```text
 //!  short row   c1, then the bytes of the row with these replacements:
@@ -10,8 +11,8 @@
 //!  c1 n        PHRASES[n - 2]
 //! ```
 //!
-//! MessagePack never begins a value with c1, so legacy rows in plain MessagePack stay readable. A row
-//! can be read without any other, and this module need not know its fields.
+//! No MessagePack value starts with c1, so legacy uncompressed rows stay readable. Each row is
+//! compressed independently, and this module need not know its fields.
 
 use std::borrow::Cow;
 
@@ -23,8 +24,8 @@ const FIRST_PHRASE: u8 = 2;
 /// MessagePack's header of a string of 64 bytes.
 const HEX_ID_HEADER: &[u8] = b"\xd9\x40";
 
-/// Frequent MessagePack. The first phrase that matches is taken. Changing this list changes the rows
-/// that apply writes, so an addition needs a feature level.
+/// The dictionary of frequent MessagePack sequences. The first match is used. Changing this list
+/// changes the rows that `apply` writes, so an addition needs a feature level.
 const PHRASES: &[&[u8]] = &[
     b"\x92\xa9Crc64Nvme\xaaFullObject",
     b"\x91\x93\xa9Crc64Nvme\xaaFullObject\xc4\x08",

@@ -1,29 +1,39 @@
-//! The versions of a key, and the functions that add and remove them.
+//! The versions of a key, and the only functions that add or remove them.
+//!
+//! A versioned key can have any number of old versions and delete markers. If they were stored with
+//! the current objects, every listing would have to skip them. So `key` holds only the visible
+//! object of each key, and `version` holds all other versions, newest first. Rows move between the
+//! two tables as in this example:
 //!
 //! ```text
-//!   put     key: v3     version: -          never versioned: the new version replaces the old one
-//!   put     key: v3     version: v2 v1      enabled: the old version stays
-//!   delete  key: -      version: M v3 v2 v1 a delete marker hides them
-//!   remove M            version: v2 v1      the newest object is visible again: key: v3
+//!   command              key    version
+//!   put (unversioned)    null   -              replaces any previous object
+//!   enable versioning    null   -
+//!   put                  v1     null           the previous object becomes noncurrent
+//!   put                  v2     v1 null
+//!   delete               -      M v2 v1 null   the delete marker M hides the key
+//!   delete version M     v2     v1 null        the newest object is visible again
+//!   suspend versioning   v2     v1 null
+//!   put                  null   v2 v1          replaces the old version `null`
 //! ```
 //!
-//! `key` holds only the visible object of each key, so listings read nothing else. All other
-//! versions are in `version`.
+//! A version id encodes the version's sort position, so a lookup by id needs no scan. The id `null`
+//! does not, so `null_version` stores the position of that version while it is in `version`.
+//!
+//! Each change must also respect object lock, update the usage counters, append to the journal,
+//! save the old row (the *preimage*) for snapshots, and release data. All of that happens here, so
+//! that no command can miss a step. `key`, `copy` and `multipart` only build the new row.
 //!
 //! Invariants:
-//! * The version in `key` is newer than those in `version`. Without one in `key`, the newest in
+//! * The version in `key` is newer than all in `version`. If there is none in `key`, the newest in
 //!   `version` is a delete marker.
-//! * At most one version of a key has the id `null`. If it is in `version`, `null_version` says
-//!   where.
-//! * A readable object version disappears only through [`RemovableVersion`], which asks the object
-//!   lock.
-//! * Only [`write_current`] changes a readable row of `key`, and it saves what snapshots need.
-//! * Every change of a version is written to the bucket's journal here, if it has one.
-//! * Several versions may have the data of one write. `holder` counts them, and the last one releases
-//!   it.
-//!
-//! Not here: how a new version is built (see `key`, `copy`, `multipart`), what locks allow (see
-//! `lock`), how data is released (see `deletion`).
+//! * At most one version of a key has the id `null`.
+//! * Unless its row is corrupt, an object version is destroyed only through [`RemovableVersion`],
+//!   which checks the object lock.
+//! * Only [`write_current`] changes an intact row of `key`, and it saves the preimage first.
+//! * Every change is appended to the bucket's journal, if it has one.
+//! * Several versions can share the same data. The last one to be removed releases it (see
+//!   `refcount`).
 
 use std::ops::ControlFlow;
 
@@ -63,7 +73,7 @@ pub(crate) enum ChangeCause {
     Complete,
     /// A client deleted the key.
     Delete {
-        /// The client, who owns the delete marker.
+        /// The owner of the delete marker.
         by: UserId,
     },
 }
@@ -81,7 +91,7 @@ pub(crate) fn current(
     }
 }
 
-/// Returns the visible object of a key if a write would remove it. Versions with an id stay.
+/// Returns the visible object of a key if a write would destroy it. Versions with an id are kept.
 pub(crate) fn replaced(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -121,12 +131,12 @@ pub(crate) fn find(
 
     let row_key = version_row_key(bucket, key.as_bytes(), order);
     let Some(value) = rows.get(VERSION, &row_key)? else { return Ok(None) };
-    // An id can have the place of the version `null`, which has no id.
+    // An id can decode to the position of the version `null`, which must not match.
     let row = Some(VersionRow::decode(&row_key, &value)?).filter(|row| row.name() == name);
     Ok(row.map(|row| (VersionLocation::Noncurrent(order), row)))
 }
 
-/// Finds the object that a request means: the named version, or else the visible one.
+/// Finds the object that a request addresses: the given version, or else the visible one.
 ///
 /// # Errors
 /// `NoSuchKey`, `NoSuchVersion`, or `IsDeleteMarker`.
@@ -163,7 +173,7 @@ pub(crate) fn object(
     }
 }
 
-/// Returns the place of the newest version in `version`, even if its row is unreadable.
+/// Returns the sort position of the newest version in `version`, even if its row is corrupt.
 pub(crate) fn latest_noncurrent(
     rows: &impl Rows,
     bucket: BucketId,
@@ -188,7 +198,7 @@ fn newest_noncurrent(
     Ok(Some((order, VersionRow::decode(&row_key, &value)?)))
 }
 
-/// An object version that may be deleted for good.
+/// An object version that has passed the object lock check and may be deleted permanently.
 struct RemovableVersion(KeyRow);
 
 impl RemovableVersion {
@@ -198,7 +208,7 @@ impl RemovableVersion {
         Ok(Self(row))
     }
 
-    /// Releases its data, unless another version has it too.
+    /// Drops its reference to its write, and releases the blocks if that was the last one.
     fn release(
         self,
         txn: &mut Txn<'_, '_>,
@@ -214,10 +224,10 @@ impl RemovableVersion {
 }
 
 /// Replaces the current version of a key with the one that `build` returns, or deletes the key if
-/// `build` returns none. Returns the delete marker that was added, if any.
+/// `build` returns `None`. Returns the delete marker that was added, if any.
 ///
-/// `build` runs after the condition was checked. A deletion that is refused has written nothing, so
-/// DeleteKeys can continue with its other keys.
+/// `build` runs after the precondition is checked. A rejected deletion has written nothing, so
+/// `DeleteKeys` can continue with its other keys.
 pub(crate) fn replace_current(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -274,8 +284,8 @@ pub(crate) fn delete(
     replace_current(txn, bucket, key, cause, condition, |_| Ok(None))
 }
 
-/// Writes or deletes the row in `key`. The caller releases the old object only afterwards, because
-/// a snapshot may become one of its holders here.
+/// Writes or deletes the row in `key`. The caller must release the old object only afterwards,
+/// because a preimage may take a reference to it here.
 fn write_current(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -312,7 +322,7 @@ fn replace_only(
         count_deletion(txn, bucket, delta)?
     }
 
-    // A copy with the same write takes the place of the old version among its holders.
+    // A copy with the same write inherits the old version's reference.
     let is_kept =
         |old: &KeyRow| new.as_ref().is_some_and(|new| new.rest.write_id == old.rest.write_id);
     let removable = match old.filter(|old| !is_kept(old)) {
@@ -396,7 +406,7 @@ fn add_version(
             }
             // Several markers of one command differ in their ordinals.
             let version = VersionId { ordinal: txn.next_ordinal(), ..txn.key_version(bucket) };
-            // By its arrival, `mirror` tells its own marker from a client's.
+            // The arrival time lets `mirror` distinguish its own marker from a client's.
             let has_arrived = txn.given_time.is_some();
             let marker = DeleteMarker {
                 arrived_ms: has_arrived.then_some(txn.now_ms),
@@ -451,8 +461,8 @@ pub(crate) fn find_if(
     Ok(Some((location, row)))
 }
 
-/// Deletes a version for good, but keeps the blocks `kept`. Returns its name if it was a delete
-/// marker. It is no error if it does not exist.
+/// Permanently deletes a version, but does not release the blocks in `kept`. Returns its name if it
+/// was a delete marker. A missing version is not an error.
 pub(crate) fn remove(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -465,8 +475,8 @@ pub(crate) fn remove(
         return Ok(None);
     };
 
-    // A rule must not remove a version before it is replicated, and with it the change that made it
-    // noncurrent. The next scan finds it again.
+    // A lifecycle rule must not remove a version until both the version and the change that made it
+    // noncurrent are replicated. The next scan finds it again.
     if let (WriteCondition::IfNoncurrent { .. }, VersionRow::Object(row)) = (&condition, &row)
         && !row.rest.attributes.is_replica()
         && replication::replication_status(txn, bucket, key, row, StatusUse::Removal)?
@@ -477,7 +487,7 @@ pub(crate) fn remove(
 
     let (delta, removable, marker) = match row {
         VersionRow::Marker(marker) => (marker_usage(-1), None, Some(marker.name())),
-        // The entry that locked it may have been lost.
+        // The recovery may have lost the command that locked this version.
         VersionRow::Object(_)
             if bucket.lock.is_some() && deletion_guard::is_restore_unconfirmed(txn)? =>
         {
@@ -519,8 +529,7 @@ pub(crate) fn remove(
 /// more of them stays until a rule has removed some of the markers.
 const MARKERS_SKIPPED_MAX: u32 = 256;
 
-/// Whether a version is not the newest one, and at least `newer_min` newer objects are not current
-/// either.
+/// Whether a version is noncurrent and has at least `newer_min` newer noncurrent objects.
 fn is_surplus(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -574,8 +583,8 @@ fn promote_newest(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Resu
     count_deletion(txn, bucket, delta)
 }
 
-/// Drops unreadable versions: the visible one if `has_current`, and those at the places
-/// `noncurrent`. `delta` changes the counters. The caller releases their data.
+/// Drops corrupt versions: the visible one if `has_current`, and those at the positions in
+/// `noncurrent`. Adds `delta` to the usage counters. The caller releases their data.
 pub(crate) fn drop_unreadable(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -652,8 +661,8 @@ fn count(txn: &mut Txn<'_, '_>, bucket: &Bucket, delta: UsageRow) -> Result<(), 
     Ok(())
 }
 
-/// Changes the counters for a deletion, which no quota refuses. A snapshot may have just saved the
-/// object, and DeleteKeys would continue with its next key without undoing what was written.
+/// Updates the usage counters for a deletion, without a quota check. A preimage may already have
+/// been written, and after a rejection `DeleteKeys` would continue without undoing that.
 fn count_deletion(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -668,7 +677,7 @@ fn count_deletion(
     Ok(())
 }
 
-/// Returns what the readable versions of a bucket count.
+/// Recomputes the usage of a bucket from its readable versions.
 pub(crate) fn count_readable(rows: &impl Rows, bucket: BucketId) -> Result<UsageRow, StoreError> {
     let (mut sum, from) = (UsageRow::default(), bucket.to_be_bytes());
     rows.scan_readable(KEY, &from, Some(&end_of(&from)), &mut |row_key, value| {
@@ -703,7 +712,7 @@ fn marker_usage(times: i64) -> UsageRow {
     }
 }
 
-/// Returns the details of a version that a request writes or changes, if its record needs them.
+/// Returns the object details for a journal record, if the request needs them and they fit.
 pub(crate) fn details(bucket: &Bucket, row: &KeyRow) -> Option<Box<ObjectDetails>> {
     let Some(ChangeSource::Request(request)) = bucket.changed_by.as_deref() else { return None };
     request.client.as_ref().filter(|_| bucket.has_journal)?;

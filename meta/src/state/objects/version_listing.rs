@@ -1,10 +1,8 @@
-//! ListVersions: all versions of all keys, by key, then the newest first.
+//! `ListVersions`: all versions of all keys, ordered by key and then newest first.
 //!
-//! The visible objects are in `key`, all other versions in `version`. A page merges both, reading a
-//! few rows of each at a time. As in other listings, rows under a common prefix are skipped, so a
-//! page costs what it returns.
-//!
-//! Not here: S3's markers (the gateway).
+//! Visible objects are in `key` and all other versions are in `version`, so a page is a merge of
+//! two cursors, each of which reads a few rows at a time. As in `listing`, both seek past common
+//! prefixes, so the cost of a page depends only on what it returns.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -51,7 +49,8 @@ impl<R: Rows> VersionCursor<'_, R> {
 
     fn fill(&mut self) -> Result<(), StoreError> {
         let Self { rows, table, base, from, end, read, step, .. } = self;
-        // `version` may be so sparse that one corrupt row would fail the listings of all buckets.
+        // Check only `key`. `version` can be so sparse that one corrupt row would be adjacent to
+        // every range, and fail the listings of all buckets.
         let check_bound = |bound: &[u8]| match *table {
             KEY => rows.check_bound(KEY, bound),
             _ => Ok(()),
@@ -112,7 +111,7 @@ fn version_of(
     Ok((name, VersionRow::decode_head(row_key, value)?))
 }
 
-/// Where the two cursors begin, and the key of which newer versions come before.
+/// The start positions of the two cursors. `begun` is the key whose latest version precedes them.
 struct ListingStart {
     current: Vec<u8>,
     noncurrent: Vec<u8>,
@@ -149,7 +148,7 @@ fn start(
         VersionName::Null => rows.row(NULL_VERSION, &current)?,
     };
     let Some(marker_order) = marker_order else {
-        // It was deleted since the last page. Better list some versions again than leave one out.
+        // The version was deleted since the last page. Repeat versions rather than omit one.
         return Ok(ListingStart { current, noncurrent: versions, begun: None });
     };
 
@@ -167,7 +166,7 @@ fn start(
     })
 }
 
-/// Answers `ListVersions`.
+/// Handles `ListVersions`.
 pub(crate) fn list(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -196,7 +195,7 @@ pub(crate) fn list(
     let mut current = cursor(KEY, current, [&base, prefix].concat());
     let mut noncurrent = cursor(VERSION, noncurrent, escaped(&base, prefix));
     loop {
-        // Of one key, the visible object is the newest version.
+        // For equal keys, the visible object is the newest version and comes first.
         let is_current = match (current.name()?, noncurrent.name()?) {
             (None, None) => return Ok(page),
             (Some(current), Some(noncurrent)) => current <= noncurrent,

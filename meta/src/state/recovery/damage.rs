@@ -1,32 +1,32 @@
-//! Lets operators delete what is damaged of a key, so that it can be read, listed, overwritten and
-//! deleted again.
+//! Lets an operator drop or repair the corrupt rows of a key, so that it can be read, listed,
+//! overwritten and deleted again.
 //!
-//! This is the last resort of a sole voter that had no copy of its state when it met the damage.
-//! With a copy, `consensus` rebuilds the state before anybody sees a damaged row.
+//! This is the last resort for a sole voter that has no other copy of its state. If there is a
+//! copy, `consensus` rebuilds the state instead. `workers::inspection` finds the corruption.
+//!
+//! Corruption is local to a replica, so `apply` must not depend on it. The leader first runs
+//! `diagnose` on a read view, and the resulting `DropDamagedKey` lists exactly what to change:
 //!
 //! ```text
-//!   key, version    An unreadable row is dropped. Its version is lost, and the one below it may
-//!                   become visible.
-//!   null_version    An unreadable row is written anew.
-//!   holder          The versions are counted anew. So are those in `shared_write`.
-//!   past            An unreadable row becomes "absent", so its snapshots lose the key. So does one
-//!                   whose blocks have an unreadable row.
-//!   block           If all of these can be read, the latest version whose blocks have an
-//!                   unreadable row is deleted.
+//!   corrupt row in   repair
+//!   key, version     The row is dropped. Its version is lost, and an older one may become visible.
+//!   null_version     The row is rewritten.
+//!   holder           The reference count is recomputed. The same applies to `shared_write`.
+//!   past             The preimage becomes "absent", so its snapshots lose the key. The same
+//!                    applies to a preimage with a corrupt row in `block`.
+//!   block            If all of the above are intact, the newest version with a corrupt block row
+//!                    is deleted.
 //! ```
 //!
-//! An unreadable row of a version no longer tells which blocks the version had. But each row of
-//! `block` names the key that the block was written for. So the leader searches this table for the
-//! key's name, unless `holder` names the keys of the block's write. The command lists the blocks to
-//! release. A block is kept if it belongs to a readable version or to an upload in progress, or is
-//! shared with another key, because it is
-//! better to waste space than to free a block that is needed. For the same reason a bucket with an
-//! object lock keeps all blocks: an unreadable version may have been locked.
+//! # Finding the blocks of a lost version
 //!
-//! Invariant: apply does not depend on what only this replica cannot read. The command says what is
-//! damaged.
+//! A corrupt version row no longer yields its block list. But each row of `block` records the key
+//! that it was written for, and the reference counts record the keys that share data. The leader
+//! scans both tables for the key, and the command lists the blocks to release.
 //!
-//! Not here: how damage is found (see `workers::inspection`).
+//! Leaking space is better than freeing live data. A block is therefore kept if it belongs to a
+//! readable version or an upload in progress, or is shared with another key. In a bucket with
+//! object lock all blocks are kept, because the lost version may have been locked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -62,17 +62,16 @@ const RELEASED_MAX: usize = 100;
 /// Maximum number of counts of shared writes that one command corrects.
 const COUNTS_MAX: usize = 20;
 
-/// What the leader found out about a damaged key.
+/// What the leader found out about a corrupt key.
 pub(crate) struct KeyDamage {
     pub(crate) command: DropDamagedKey,
-    /// The unreadable rows that the command drops or writes anew.
+    /// The corrupt rows that the command drops or rewrites.
     pub(crate) rows: Vec<(Table, Vec<u8>)>,
-    /// How many blocks name the key and are kept.
+    /// How many blocks of the key are kept instead of released.
     pub(crate) kept_blocks: u64,
 }
 
-/// Finds out what is damaged about a key. Reads the whole `block` table if a row of a version is
-/// unreadable.
+/// Determines which rows of a key are corrupt. Scans the whole `block` table if a version's row is.
 pub(crate) fn diagnose(
     rows: &impl Rows,
     name: BucketName,
@@ -160,8 +159,8 @@ pub(crate) fn diagnose(
             false => (SHARED_WRITE, write_id.to_row_key().to_vec()),
         };
         let right = match unless_damaged(rows.row::<u64>(table, &row_key))? {
-            // A lost version may have been locked and have this data too, so a bucket with an
-            // object lock never frees it.
+            // A lost version may have been locked and shared this data. With object lock, add a
+            // reference so that the data is never freed.
             None => {
                 damaged.push((table, row_key));
                 count + u64::from(has_lock)
@@ -174,7 +173,7 @@ pub(crate) fn diagnose(
         }
     }
 
-    // If all these rows are intact, only the row of a block can be damaged.
+    // If all these rows are intact, only the row of a block can be corrupt.
     if damaged.is_empty() && !command.versions.resets_null && command.versions.counts.is_empty() {
         let (name, skip) = with_damaged_block(rows, &bucket, &command.key, current.flatten())?;
         kept_blocks = skip.len() as u64;
@@ -187,8 +186,7 @@ pub(crate) fn diagnose(
     Ok(KeyDamage { command, rows: damaged, kept_blocks })
 }
 
-/// Finds the unreadable saved rows of a key and their unreadable counts, and adds them to
-/// `damaged`.
+/// Finds the unreadable preimages of a key and their unreadable counts, and adds them to `damaged`.
 fn diagnose_preimages(
     rows: &impl Rows,
     bucket: BucketId,
@@ -225,7 +223,7 @@ fn diagnose_preimages(
     Ok(Some(found).filter(|found| *found != DamagedPast::default()))
 }
 
-/// Writes anew what is damaged of a key's saved rows.
+/// Rewrites the corrupt preimages of a key and their reference counts.
 fn repair_preimages(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -267,7 +265,7 @@ fn bytes_only_saved(
     Ok(0)
 }
 
-/// Returns `None` for what cannot be read because a row is damaged.
+/// Returns `None` for what cannot be read because a row is corrupt.
 fn unless_damaged<T>(outcome: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match outcome {
         Ok(found) => Ok(Some(found)),
@@ -332,7 +330,7 @@ fn damaged_blocks(rows: &impl Rows, row: &KeyRow) -> Result<Vec<BlockId>, StoreE
     Ok(damaged)
 }
 
-/// The blocks of one write that name the key.
+/// The blocks of one write that belong to the key.
 #[derive(Default)]
 struct WriteBlocks {
     own: Vec<(BlockId, BlockRow)>,
@@ -342,9 +340,9 @@ struct WriteBlocks {
     is_kept: bool,
 }
 
-/// Fills in which blocks the unreadable versions had, according to the blocks' own rows. `writes`
-/// belong to readable versions, and those of the others are added. Returns how many blocks are
-/// kept.
+/// Adds the blocks of the corrupt versions to `command`, based on the blocks' own rows. `writes`
+/// initially has the writes of the readable versions, and those of the lost versions are added.
+/// Returns how many blocks are kept.
 fn find_blocks(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -353,7 +351,7 @@ fn find_blocks(
 ) -> Result<u64, StoreError> {
     let (bucket, has_lock) = (bucket.id, bucket.lock.is_some());
 
-    // A shared write belongs to its holders, whatever its blocks name.
+    // A shared write belongs to the keys that refer to it, whichever key its blocks record.
     let (mut held, mut held_by_others) = (BTreeSet::new(), BTreeSet::new());
     let mut note_holder = |row_key: &[u8]| match refcount_of_row_key(row_key) {
         Some((write_id, id, key)) if id == bucket && key == command.key => held.insert(write_id),
@@ -381,8 +379,8 @@ fn find_blocks(
         Ok(ControlFlow::Continue(()))
     })?;
 
-    // If a copy shares a block, the block's own row names the source, and a row in `block_ref`
-    // names the copy.
+    // For a legacy copy, the block's row records the source, and a row in `block_ref` records the
+    // copy.
     rows.scan_readable(BLOCK_REF, &[], None, &mut |row_key, value| {
         let row: BlockRefRow = decode(BLOCK_REF, row_key, value)?;
         if let Some(write_id) = row_key.last_chunk().copied().map(WriteId::from_row_key)
@@ -411,8 +409,8 @@ fn find_blocks(
             | Work::DropLayout { write_id } => {
                 by_write.remove(&write_id);
             }
-            // Unused parts of a new object will be released, and nobody can tell which of the
-            // blocks they have.
+            // Unused parts of a completed upload will be released, and it is unknown which blocks
+            // are theirs.
             Work::Parts { upload, .. } => {
                 by_write.entry(upload).and_modify(|blocks| blocks.is_kept = true);
             }
@@ -453,7 +451,7 @@ fn find_blocks(
 
         kept += shared;
         for (block, row) in own {
-            // A staged block belongs to a part that is under way, and its session releases it.
+            // A staged block may belong to a part in progress, and its session releases it.
             let is_own = row.references == 1 && row.committed_index > 0;
             if is_own && command.release.len() < RELEASED_MAX {
                 command.release.push(block);
@@ -465,14 +463,14 @@ fn find_blocks(
     Ok(kept)
 }
 
-/// Delete what is damaged of a key. The command says what is damaged, because apply must not depend
-/// on what only this replica cannot read.
+/// Drops or repairs the corrupt rows of a key. The command lists them, because `apply` must not
+/// depend on corruption that is local to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DropDamagedKey {
     /// The bucket in volume `s3v`. Links are followed.
     pub(crate) bucket: BucketName,
     pub(crate) key: KeyName,
-    /// The log index at which the leader looked. A key that was written later is not deleted.
+    /// The log index of the diagnosis. The command is rejected if the key was written later.
     pub(crate) seen_index: u64,
     /// Whether the row in `key` is unreadable.
     pub(crate) is_row_damaged: bool,
@@ -482,9 +480,9 @@ pub(crate) struct DropDamagedKey {
     pub(crate) release: Vec<BlockId>,
     /// Writes of unreadable versions that have `layout` rows.
     pub(crate) layouts: Vec<WriteId>,
-    /// Blocks whose damaged row is kept, if a readable version is deleted.
+    /// Blocks whose corrupt row is kept, if a readable version is deleted.
     pub(crate) skip: Vec<BlockId>,
-    /// What is damaged of the key's versions.
+    /// The repairs to the key's versions.
     #[serde(default, skip_serializing_if = "DamagedVersions::is_default")]
     pub(crate) versions: DamagedVersions,
 }
@@ -492,13 +490,13 @@ pub(crate) struct DropDamagedKey {
 /// See [`DropDamagedKey`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct DamagedVersions {
-    /// The places of unreadable rows in `version`.
+    /// The sort positions of the corrupt rows in `version`.
     pub(crate) lost: Vec<VersionOrder>,
     /// How the counters of the bucket must change to be those of its readable versions.
     pub(crate) usage: Option<UsageRow>,
     /// Whether the row in `null_version` is unreadable or wrong.
     pub(crate) resets_null: bool,
-    /// What this row must say. None if there must be none.
+    /// The correct value of that row, or `None` if it must not exist.
     pub(crate) null: Option<VersionOrder>,
     /// Writes whose count for this key is unreadable or wrong, with the right counts.
     pub(crate) counts: Vec<(WriteId, u64)>,
@@ -508,12 +506,12 @@ pub(crate) struct DamagedVersions {
     pub(crate) past: Option<DamagedPast>,
 }
 
-/// What is damaged of a key's rows in `past`.
+/// The corrupt preimages of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct DamagedPast {
     /// The unreadable rows. Their snapshots lose the key, and their blocks are kept.
     pub(crate) lost: Vec<SnapshotId>,
-    /// Writes whose count of the key's saved rows is unreadable, with the right counts.
+    /// Writes whose count of the key's preimages is unreadable, with the right counts.
     pub(crate) counts: Vec<(WriteId, u64)>,
 }
 
@@ -569,7 +567,7 @@ impl Apply for DropDamagedKey {
     }
 }
 
-/// Deletes a version whose rows can be read, but not those of all its blocks.
+/// Deletes a version whose own row is readable, but which has blocks with corrupt rows.
 fn delete_readable(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -640,15 +638,15 @@ fn drop_unreadable(
     }
 
     if bucket.lock.is_some() {
-        // Nobody can tell whether the versions were locked. Their blocks stay, so that an expert
-        // can bring the data back.
+        // The lost versions may have been locked. Keep their blocks, so that the data can still be
+        // recovered manually.
         return Ok(0);
     }
 
     let mut released = 0;
     for id in command.release.iter().take(RELEASED_MAX) {
         let row = txn.row::<BlockRow>(BLOCK, &id.to_row_key())?;
-        // A block that was written or shared after the leader looked is kept.
+        // Keep a block that was written or shared after the diagnosis.
         let belongs_to_key = |row: &BlockRow| {
             row.state == BlockState::Owned
                 && row.references == 1
@@ -672,7 +670,7 @@ fn drop_unreadable(
     Ok(released)
 }
 
-/// Like [`refcount::has_rows`], but a damaged row counts.
+/// Like [`refcount::has_rows`], but returns true for a corrupt row.
 fn may_have_holders(rows: &impl Rows, write_id: WriteId) -> Result<bool, StoreError> {
     Ok(unless_damaged(refcount::has_rows(rows, write_id))?.unwrap_or(true))
 }

@@ -1,16 +1,22 @@
-//! The rows of an OM that was recovered.
+//! Makes the state of a recovered OM safe to use.
 //!
-//! The ids of its leases and loans may have been written since, so a recovery ends all leases and
-//! sessions. It closes the store until an operator opens it. It also sets a mark that stops all
-//! deletion of blocks and all lifecycle rules until an operator confirms it. Until then the store
-//! can be recovered again from a better source.
+//! A restored state lacks the most recent commands, but gateways, datanodes and SCM still reflect
+//! them. `begin` prevents the resulting conflicts:
 //!
-//! Gateways cache buckets, users and access keys, each with the count of changes at which they read
-//! it. A backup has smaller counts, so later changes could reach a cached count with other content.
-//! Therefore a restore raises the counts to its floor, the time in milliseconds. This is above all
-//! earlier counts, because there is less than one change per millisecond.
+//! * Block ids that appear unused may have been written since, so all leases and sessions end.
+//! * Lost commands may have revoked access keys or locked objects, so the store is closed to all
+//!   but root until an operator opens it.
+//! * Blocks and versions that appear obsolete may still be needed, so block deletion and lifecycle
+//!   rules are suspended until an operator confirms the recovery. Until then, the recovery can be
+//!   repeated from a better source.
+//! * Gateways cache buckets and credentials by version number. If the version went back from 12 to
+//!   10, two more changes would reach 12 again with other contents, and a stale cache would pass as
+//!   current. So the versions jump to `Restoration::floor`, normally the time of the recovery in
+//!   milliseconds. That exceeds all earlier versions, because there is less than one change per
+//!   millisecond. The numbers of deletion batches and journal entries jump for the same reason.
 //!
-//! Invariant: this runs before the restored replica has peers, so all replicas get the same rows.
+//! Invariant: `begin` runs before the restored replica has peers, so all replicas get the same
+//! rows.
 
 use consensus::{Priority, Restoration};
 use serde::{Deserialize, Serialize};
@@ -52,8 +58,8 @@ pub(crate) fn begin(
     }
     end_leases_and_sessions(batch, now_ms)?;
 
-    // A batch that was on its way to SCM is chosen again, under a new number.
-    // They may have been revoked since.
+    // Join tokens may have been revoked since the backup. A deletion batch that was on its way to
+    // SCM is selected again, under a new number.
     batch.delete(META, META_JOIN_TOKENS)?;
     batch.delete(META, META_HANDOVER)?;
     batch.delete(META, META_RECONCILIATION)?;
@@ -89,7 +95,7 @@ impl Apply for HoldDeletion {
 
 impl DirectCall for HoldDeletion {}
 
-/// Returns whether anything was waiting for the confirmation.
+/// Returns whether anything was awaiting confirmation.
 impl Apply for ConfirmRestore {
     type Output = bool;
     const PRIORITY: Priority = Priority::Freeing;
@@ -106,7 +112,7 @@ impl Apply for ConfirmRestore {
     }
 }
 
-/// Keep the progress of reconciliation.
+/// Stores the progress of reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoteReconciliation {
     pub(crate) progress: ReconciliationRow,
@@ -121,8 +127,8 @@ impl Apply for NoteReconciliation {
     }
 }
 
-/// Note that commands were lost, because a damaged log was cut or OM began anew. It ends these
-/// leases, and keeps orphans until an operator confirms the loss.
+/// Records that commands were lost, because a corrupt log was truncated or OM restarted empty. Ends
+/// the given leases, and keeps orphans until an operator confirms the loss.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NoteSalvage {
     pub(crate) leases: Vec<LeaseId>,
@@ -156,7 +162,7 @@ fn end_leases_and_sessions(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result
     Ok(())
 }
 
-/// Raises the counts in the rows of a restored backup.
+/// Raises the version counters of a restored backup to at least `floor`.
 fn raise_counts(batch: &mut WriteBatch<'_>, floor: u64, is_closed: bool) -> Result<(), StoreError> {
     let raised = |count: u64| floor.max(count + 1);
     let ClusterSettings { access_version, mut defaults, .. } = batch.current()?;

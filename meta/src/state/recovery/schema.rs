@@ -9,20 +9,20 @@ use serde_bytes::ByteBuf;
 use wire::ids::{ContainerId, VersionId};
 use wire::storage::reconcile::ReconciliationPass;
 
-/// How far reconciliation has come, so that it continues there after a start or under a new leader.
+/// The progress of reconciliation, so that it resumes after a restart or a change of leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReconciliationRow {
-    /// The last container that the pass under way has finished, and what that pass has found.
+    /// The last container that the current scan has finished, and the scan's findings so far.
     pub(crate) running: Option<(ContainerId, ReconciliationPass)>,
-    /// The last complete pass.
+    /// The last complete scan.
     pub(crate) last: Option<ReconciliationPass>,
-    /// Whether another pass must follow the one under way.
+    /// Whether another scan must follow the current one.
     #[serde(default)]
     pub(crate) is_requested: bool,
     /// Containers with live blocks that SCM does not have.
     #[serde(default)]
     pub(crate) gone: BTreeSet<ContainerId>,
-    /// From feature level 6, in a further OM group after a recovery of group 0.
+    /// From feature level 6, in a secondary OM group after a recovery of group 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<EncryptionFindings>,
 }
@@ -30,7 +30,7 @@ pub(crate) struct ReconciliationRow {
 /// The result of a search for objects whose encryption key is lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EncryptionFindings {
-    /// The floor of group 0's era when the search began.
+    /// The `floor` of group 0's era when the search started, which identifies its latest recovery.
     pub(crate) era_floor: u64,
     /// The table and the row key of each object, and its version.
     pub(crate) lost: Vec<(String, ByteBuf, VersionId)>,

@@ -1,10 +1,27 @@
-//! Makes a key what it is in a snapshot. This is the step of a rollback, of a clone and of
+//! Restores one key to its state in a snapshot. This is the unit of work of a rollback, a clone and
 //! `undelete`.
 //!
-//! Invariant: it destroys nothing. It replaces an object only if the snapshot `undo` has it, and it
-//! never removes a version.
+//! A bucket can be too large to roll back in one command. The client therefore finds the affected
+//! keys with a diff or a listing, and sends one `RestoreKey` for each. Other clients can write in
+//! the meantime, and a blind restore would destroy their data.
 //!
-//! Not here: which keys need the step. Clients find them by a diff or a listing.
+//! To prevent that, a rollback first takes an *undo snapshot*. `RestoreKey` replaces or deletes an
+//! object only if the undo snapshot contains that same object:
+//!
+//! ```text
+//!   key   target snapshot   undo snapshot   now   result
+//!   a     v1                v2              v2    restored to v1; v2 stays in the undo snapshot
+//!   b     absent            v1              v1    deleted; v1 stays in the undo snapshot
+//!   c     v1                v2              v3    rejected, because no snapshot has v3
+//!   d     v1                v2              v1    already restored, so nothing changes
+//! ```
+//!
+//! The last case makes an interrupted rollback safe to repeat. Without an undo snapshot, only keys
+//! that have no object can be restored. The restored object shares the snapshot's blocks, so no
+//! data is copied.
+//!
+//! Invariant: a restore destroys no data. In a versioned bucket it only adds a version or a delete
+//! marker, even if versioning is suspended.
 
 use wire::om::{GivenTime, ObservedVersion, Rejection, RestoreKey, WriteCondition, WriteContext};
 
@@ -58,7 +75,8 @@ impl Apply for RestoreKey {
             return Err(Rejection::PreconditionFailed { current: None }.into());
         }
 
-        // Suspended versioning would replace the version `null`, which no snapshot may have.
+        // With versioning suspended, this would destroy the version `null`, which might not be in
+        // any snapshot.
         if let Some(versioning) = &mut bucket.versioning {
             versioning.is_enabled = true;
         }

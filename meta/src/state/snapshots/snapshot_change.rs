@@ -1,11 +1,14 @@
-//! Takes, deletes and links the snapshots of a bucket, and creates the buckets of clones.
+//! The command that creates, deletes, links and schedules snapshots, and starts rollbacks and
+//! clones.
+//!
+//! A *link* exposes a snapshot as a read-only bucket. A *clone* is a new, writable bucket. It is
+//! created empty here and filled key by key (see `rollback`). Until it is finished, its `CLONE_OF`
+//! document identifies the source snapshot.
 //!
 //! Invariants:
-//! * A bucket's row names its newest snapshot, and has the document `HAS_SNAPSHOTS` exactly if
-//!   there is one.
+//! * A bucket's row records its newest snapshot. The bucket has the document `HAS_SNAPSHOTS` if and
+//!   only if there is one.
 //! * A snapshot's row lists exactly the links to it.
-//!
-//! Not here: filling a clone (see `rollback`), when a schedule acts (see `snapshot_schedule`).
 
 use serde_bytes::ByteBuf;
 use store::{Rows, StoreError};
@@ -97,7 +100,8 @@ pub(crate) fn update_bucket(
     Ok(bucket::put_changed(txn, bucket, row)?)
 }
 
-/// Takes a scheduled snapshot, unless the bucket has not changed since the last or has no place.
+/// Takes a scheduled snapshot, unless the bucket is unchanged since the last one or is at its
+/// limit.
 pub(crate) fn take_scheduled(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -156,7 +160,7 @@ fn link(
         let message = format!("The snapshots of a bucket have at most {LINKS_MAX} links.");
         return Err(Rejection::Invalid(message).into());
     }
-    // Readers are judged by the source's name, which could then be that of another bucket.
+    // Reads are authorized by the source's name, which in `s3v` could be another bucket's.
     if bucket.volume != s3_volume() {
         let message =
             "A snapshot of a bucket in another volume cannot be linked. Clone it instead.";
@@ -208,7 +212,7 @@ fn new_row(txn: &Txn, source: &BucketRow, name: &BucketName) -> Result<BucketRow
     Ok(bucket::new_row(txn, owner, location)?)
 }
 
-/// Returns whether a bucket waits to be filled from this snapshot.
+/// Whether the bucket is a clone of this snapshot that is still being filled.
 pub(crate) fn is_unfinished_clone(
     rows: &impl Rows,
     bucket: BucketId,

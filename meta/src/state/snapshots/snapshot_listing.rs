@@ -1,9 +1,11 @@
-//! Lists the keys of a snapshot, and those that differ between two states of a bucket.
+//! Lists the keys in a snapshot, and the keys that differ between two states of a bucket.
 //!
-//! Both pass over keys that they do not return, so a call ends after a bounded number of keys and
-//! says where to continue.
+//! A listing merges the live keys with the keys that have preimages (old rows saved for snapshots),
+//! and resolves each through `objects::preimage`. A diff scans only the preimages, because no other
+//! key has changed.
 //!
-//! Not here: what a snapshot shows of one key (see `preimage`).
+//! Both can scan many keys that they do not return, such as those created after the snapshot. A
+//! call therefore stops after skipping a bounded number of keys, and returns where to continue.
 
 use store::{Rows, StoreError};
 use wire::ids::{BucketId, SnapshotId};
@@ -17,10 +19,10 @@ use crate::state::objects::preimage;
 use crate::state::objects::schema::{KEY, key_row_key};
 use crate::state::{Bucket, RowsExt, after, end_of};
 
-/// Number of keys that one call passes over before it ends. This takes about 10 ms.
+/// Number of keys that one call may skip before it returns. This takes about 10 ms.
 const SKIPPED_MAX: usize = 2000;
 
-/// Returns the first key with this prefix that has a saved row, from the name `from` on.
+/// Returns the first key with this prefix that has a preimage, from the name `from` on.
 fn next_saved(
     rows: &impl Rows,
     bucket: BucketId,
@@ -49,7 +51,7 @@ fn next_present(
     key.map(Some).map_err(|_| corrupt(KEY, &row_key))
 }
 
-/// Answers `ListKeys` for a snapshot.
+/// Handles `ListKeys` for a snapshot.
 pub(crate) fn list_keys(
     rows: &impl Rows,
     view: &Bucket,
@@ -67,7 +69,8 @@ pub(crate) fn list_keys(
         let Some(key) = next.into_iter().flatten().min() else { return Ok(page) };
         let common = common_prefix(key.as_bytes(), prefix, delimiter);
 
-        // The next call would skip all below a name that is itself a common prefix.
+        // Do not stop at a key that equals a common prefix, because the next call would skip
+        // everything under it.
         if let Some(last) = last_skipped.take()
             && skipped >= SKIPPED_MAX
             && common != Some(last.as_bytes())
@@ -93,7 +96,7 @@ pub(crate) fn list_keys(
     }
 }
 
-/// Answers `DiffSnapshot`. Only keys with saved rows can differ, so it reads no others.
+/// Handles `DiffSnapshot`. Only keys with preimages can differ, so it reads no others.
 pub(crate) fn diff(
     rows: &impl Rows,
     bucket: BucketId,

@@ -1,11 +1,19 @@
-//! When a schedule takes snapshots, and when they expire.
+//! Decides when a schedule takes snapshots, and when they expire.
 //!
-//! A snapshot is the last state before the changes that its successor has. So it expires only when
-//! that successor is older than the whole period, and the newest one never does. Then a change
-//! after a quiet month can be undone for as long as any other. A snapshot with a link stays, and so
-//! does one that is reserved for a rollback or clone.
+//! A schedule takes a snapshot at each interval, unless the bucket is unchanged. Its retention
+//! period is the interval times `keep`.
 //!
-//! Not here: who looks at the schedules (see `workers::snapshot_schedule`).
+//! Expiring snapshots by their own age would be unsafe. Suppose that the period is a week, a bucket
+//! is idle for a month, and then a user deletes everything by mistake. The only snapshot with the
+//! data is a month old, and would expire just when it is needed. A snapshot therefore expires only
+//! when its *successor* is older than the period, and the newest one never expires. Every change
+//! can thus be undone for at least the whole period.
+//!
+//! A snapshot does not expire while it has a *link* (a bucket name that stands for it) or is
+//! reserved for a rollback or clone. Nothing expires while an operator has blocked the bucket or
+//! has yet to confirm a recovery.
+//!
+//! `workers::snapshot_schedule` checks the schedules and proposes `RunSchedule`.
 
 use consensus::Priority;
 use serde::{Deserialize, Serialize};
@@ -52,7 +60,8 @@ pub(crate) fn due(
     let is_time = |(_, last): &SnapshotEntry| now_ms.abs_diff(last.info.created_ms) >= every_ms;
     let takes = !bucket.snapshots.is_unchanged && scheduled.last().is_none_or(is_time);
 
-    // Any later snapshot proves the age of the successor, which may have such a date.
+    // The successor may be dated in the future, so any later snapshot that is old enough also
+    // proves its age.
     let kept_ms = every_ms.saturating_mul(schedule.keep.into());
     let is_old = |(_, row): &SnapshotEntry| judged_ms.saturating_sub(row.aged_from_ms) > kept_ms;
     let superseded = &scheduled[..scheduled.iter().rposition(is_old).unwrap_or(0)];
@@ -69,7 +78,7 @@ pub(crate) fn due(
     Ok(DueSteps { takes: takes && has_place, expired, count })
 }
 
-/// Take a snapshot and expire one, as far as the bucket's schedule asks for that.
+/// Takes a snapshot and expires one, if the bucket's schedule says that either is due.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RunSchedule {
     pub(crate) bucket: BucketId,

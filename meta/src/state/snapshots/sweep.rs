@@ -1,9 +1,24 @@
-//! Drops the saved rows that no snapshot reads any more, and releases their data.
+//! Garbage collection of the preimages (saved old rows of keys) that no snapshot needs any more.
 //!
-//! A saved row is read by the snapshots between the key's previous row and its own id. New
-//! snapshots have higher ids, so a row that none reads is never read again.
+//! Deleting a snapshot cannot simply delete the preimages with its id, because older snapshots may
+//! read them too (see `objects::preimage`). A preimage with id N serves every snapshot whose id is
+//! at most N and above the id of the key's previous preimage:
 //!
-//! Not here: what begins a sweep (see `snapshot`).
+//! ```text
+//!   snapshots        3     5     8
+//!   preimages of a      (a, 5)  (a, 8)     (a, 5) serves 3 and 5; (a, 8) serves only 8
+//!
+//!   delete 5    both stay, because 3 still reads (a, 5)
+//!   delete 3    (a, 5) is removed, and its reference to the data is dropped
+//! ```
+//!
+//! So deleting a snapshot starts a *sweep* (see `buckets::snapshot`), which scans the bucket's
+//! preimages in bounded steps from the work queue. It removes each one that serves no existing
+//! snapshot. This is safe during concurrent writes and snapshots: new snapshots have higher ids, so
+//! a preimage that is unused stays unused.
+//!
+//! A bucket has at most one sweep. If another snapshot is deleted during a pass, preimages behind
+//! the cursor may have become unused, so a second pass follows.
 
 use std::ops::ControlFlow;
 
@@ -19,13 +34,13 @@ use crate::state::objects::schema::preimage_row_key;
 use crate::state::objects::{preimage, refcount};
 use crate::state::{RowsExt, StateError, Txn, after, end_of};
 
-/// Maximum number of saved rows that one step looks at.
+/// Maximum number of preimages that one step examines.
 const STEP_ROWS_READ_MAX: usize = 1000;
 /// A step ends when it has written this many rows.
 const STEP_ROWS_WRITTEN_MAX: usize = 200;
 
-/// Does the next step of a bucket's sweep. The rest is queued anew, so that a large bucket does not
-/// hold up the work of others.
+/// Executes the next step of a bucket's sweep. The remainder goes to the end of the work queue, so
+/// that a large bucket does not delay other work.
 pub(crate) fn step(txn: &mut Txn<'_, '_>, id: BucketId) -> Result<(), StateError> {
     let prefix = id.to_be_bytes();
     let Some(mut sweep) = txn.row::<SweepRow>(SWEEP, &prefix)? else { return Ok(()) };
@@ -36,7 +51,7 @@ pub(crate) fn step(txn: &mut Txn<'_, '_>, id: BucketId) -> Result<(), StateError
         let Some((row_key, value)) = txn.seek(PREIMAGE, &sweep.from, Some(&end_of(&prefix)))?
         else {
             if !sweep.repeats {
-                // Bytes are left over if a damaged saved row was given up.
+                // Snapshot bytes can remain if a corrupt preimage was discarded.
                 if let Some(bucket) = bucket.filter(|_| snapshots.is_empty()) {
                     snapshot::forget_bytes(txn, &bucket)?;
                 }
@@ -46,7 +61,8 @@ pub(crate) fn step(txn: &mut Txn<'_, '_>, id: BucketId) -> Result<(), StateError
             break;
         };
 
-        // If any snapshot reads this row, the newest one that is not above it does.
+        // It is enough to test the newest snapshot at or below the preimage's id: if any snapshot
+        // reads the preimage, that one does.
         let (key, saved_for) = (preimage::key_of(&row_key)?, snapshot_of_row_key(&row_key));
         let reads = |(reader, _): &(SnapshotId, _)| {
             preimage_row_key(id, key.as_bytes(), *reader) > previous
@@ -76,7 +92,7 @@ pub(crate) fn step(txn: &mut Txn<'_, '_>, id: BucketId) -> Result<(), StateError
     Ok(work_queue::queue(txn, Work::Sweep { bucket: id })?)
 }
 
-/// Returns the row key of a bucket's last saved row before `end`. It is empty if there is none.
+/// Returns the row key of a bucket's last preimage before `end`. It is empty if there is none.
 fn row_key_before(rows: &impl Rows, bucket: BucketId, end: &[u8]) -> Result<Vec<u8>, StoreError> {
     let mut found = Vec::new();
     rows.scan_back(PREIMAGE, &bucket.to_be_bytes(), Some(end), &mut |row_key, _| {

@@ -1,4 +1,5 @@
-//! Asks the nodes of a cluster for its keys.
+//! The new node's side of a join: requests the cluster's keys from existing nodes. A node that has
+//! missed a key rotation renews its keys the same way.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ use crate::identity::ClusterIdentity;
 use crate::identity::credentials::RootKeyFile;
 use crate::identity::record::{NewKeys, NodeRecord};
 
-/// How long a node with a token tries, and how long one answer may take. It covers an election.
+/// How long a node with a token retries, and the timeout of one reply. It covers an election.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two rounds over the nodes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,13 +47,13 @@ struct WaitingPort {
 }
 
 impl WaitingPort {
-    /// Peers who prove `secret` are told that this node is empty.
+    /// Starts listening. Peers that prove knowledge of `secret` get the reply `Empty`.
     async fn open(
         config: &Config,
         address: HostPort,
         secret: Option<[u8; 32]>,
     ) -> anyhow::Result<Self> {
-        // Nobody checks this certificate.
+        // A throwaway certificate, which no peer verifies.
         let record = NodeRecord::of_founder(ClusterId::random(), "new".into(), address.clone())?;
         let (tls, nonce) =
             (Tls::of_cluster(&record.certificates(None), true)?, wire::random::u64().max(1));
@@ -70,10 +71,11 @@ impl WaitingPort {
         Ok(Self { address, nonce, tls, task: AbortOnDropHandle::new(platform::task::spawn(serve)) })
     }
 
-    /// Fails if a node of an existing cluster has called, so that this machine was probably a member.
+    /// Fails if a node of an existing cluster has called, which suggests that this machine was a
+    /// member.
     ///
-    /// Without keys the caller cannot be authenticated. So it can only make this one start fail, and
-    /// `--new-cluster` ignores it.
+    /// This node has no keys yet to authenticate the caller. An impostor can do no more than make
+    /// this start fail, and `--new-cluster` overrides the check.
     fn check_not_called(&self) -> anyhow::Result<()> {
         let Some(caller) = self.tls.calling_node() else { return Ok(()) };
         bail!(
@@ -120,13 +122,13 @@ struct Applicant<'a> {
     secret: [u8; 32],
     /// Without `--advertise`, it is opened when a connection has shown this machine's address.
     port: Option<WaitingPort>,
-    /// What its disks say about it, if it is a node already.
+    /// Its node record, if it is already a node.
     record: Option<&'a NodeRecord>,
     /// The cluster of its disks, unless they are empty.
     cluster: Option<ClusterId>,
 }
 
-/// Returns the keys of the cluster for a node that has missed their rotation, by a new token.
+/// Uses a new token to fetch the cluster's keys for a node that has missed a key rotation.
 pub(super) async fn renew_by_token(
     config: &Config,
     record: &NodeRecord,
@@ -143,8 +145,8 @@ pub(super) async fn renew_by_token(
     Ok(grant?.map(|grant| grant.cluster))
 }
 
-/// Like [`renew_by_token`], for a node with `--peers`. It asks once, and only the peers with an
-/// authority that it does not know. These may be empty, or wait for this node to elect a leader.
+/// Like [`renew_by_token`], for a node with `--peers`. It asks only the peers with an unknown CA,
+/// and only once, because they may be empty or may need this node to elect a leader.
 pub(super) async fn renew_by_peers(
     config: &Config,
     record: &NodeRecord,
@@ -162,7 +164,7 @@ pub(super) async fn renew_by_peers(
         return Ok(None);
     }
 
-    // Without the secret, the port tells nobody that this node is empty.
+    // Open the port without the secret, so that it never reports this node as empty.
     let port = Some(WaitingPort::open(config, record.address.clone(), None).await?);
     let (id, pin, claim) = (record.id, CertificatePin::Any, None);
     let (cluster, record) = (Some(record.cluster), Some(record));
@@ -184,8 +186,8 @@ pub(super) async fn renew_by_peers(
     Ok(renewed)
 }
 
-/// Asks until a node decides. Returns `None` if this one `is_first` of its peers, and all the
-/// others are empty.
+/// Applies to the nodes until one admits or rejects this node. Returns `None` if this node is the
+/// first of its peers and all the others are empty, in which case it founds the cluster.
 pub(super) async fn apply(
     config: &Config,
     options: &JoinOptions,
@@ -262,7 +264,8 @@ impl Applicant<'_> {
                 return Ok(None);
             }
 
-            // Peers start in any order, but a person with a token waits for the outcome.
+            // Peers start in any order, so they retry indefinitely. With a token, an operator is
+            // waiting.
             let why = Vec::from_iter(obstacles.into_values()).join("; ");
             if self.claim.is_some() && Instant::now() >= deadline {
                 bail!("this node could not join, and nothing was changed. {why}");
@@ -312,7 +315,7 @@ impl Applicant<'_> {
             _ if self.claim.is_some() => {
                 Ok(Decision::Refused("the join token is wrong".to_owned()))
             }
-            // Anybody can have said that, so it ends nothing.
+            // This reply is unauthenticated, so it must not end the attempts.
             _ => bail!("its secret differs from this node's"),
         }
     }

@@ -1,26 +1,47 @@
-//! Makes a machine a node of a cluster: it founds one, or joins with a token or a shared secret.
+//! Decides at startup whether this machine is already a node, founds a cluster, or joins one.
+//!
+//! Nodes authenticate each other with the cluster key and certificates from the cluster's CA. A new
+//! machine has neither, so it must obtain them over a connection that it cannot trust yet. It must
+//! also not found a cluster by mistake: if a node with wiped disks did, a load balancer would send
+//! some writes to a second, empty store.
+//!
+//! The disks and the command line select the action:
 //!
 //! ```text
-//!   the disks have a node's file  ->  it is that node. A token counts only if the node has missed
-//!                                     a rotation of the cluster key. --peers says where to look for
-//!                                     nodes that have moved
-//!   no option                     ->  it is a single server, which has no address yet
-//!   --advertise                   ->  it founds a cluster, with the store that is there. On empty
-//!                                     disks it first makes sure that it does not belong to one
-//!   --join TOKEN                  ->  it asks the nodes that the token names
-//!   --join SECRET --peers A,B,C   ->  it asks these; A founds if all others are empty
+//! the disks have a node record   resume as that node. A token or secret renews its keys if it
+//!                                missed a key rotation. --peers locates nodes that have moved
+//! no option                      run as a single server, which has no address
+//! --advertise                    found a cluster from the existing store. With empty disks,
+//!                                first check that this machine was not in a cluster before
+//! --join TOKEN                   apply to the nodes that the token lists
+//! --join SECRET --peers A,B,C    apply to these nodes. A founds if all the others are empty
 //! ```
 //!
-//! A join only hands keys over. Afterwards the node registers its datanodes, and voters and
-//! replicas follow from those (docs/design/0051).
+//! # Joining
+//!
+//! 1. The new node, the *applicant*, connects to any existing node, its *sponsor*. Each proves that
+//!    it knows the `--join` secret or the token's, without sending it (`protocol`).
+//! 2. The sponsor checks the token, the clock, the version, the settings that all nodes must share
+//!    and the node name, and connects back to verify the applicant's address.
+//! 3. The sponsor registers the node in SCM, so that any later key rotation includes it.
+//! 4. The sponsor sends the cluster key, the CA, the root credentials and the voters' addresses.
+//!
+//! A join only transfers keys. The node then starts normally and registers its datanodes, which
+//! makes it eligible for voters and container replicas (docs/design/cluster.md#joining).
+//!
+//! For example, A, B and C start with empty disks and the same `--peers A,B,C`. Each polls the
+//! others and gets the reply `Empty`. Only A, the first in the list, may act on that, and only if
+//! both B and C reply: an unreachable peer might hold the store. A founds the cluster, and admits B
+//! and C when they retry. If A later loses its disks, B or C admits it like any new node.
 //!
 //! Invariants:
-//! * A join changes nothing on the disks before it is granted, and only the node's record in the
-//!   cluster, which the next attempt replaces. So it can be repeated after a kill or a rejection.
-//! * No message has the token or the secret.
+//! * Until it is granted, a join changes nothing on the applicant's disks. In the cluster it
+//!   changes only SCM's record of the node, which the next attempt replaces. A join can therefore
+//!   be repeated after a crash or a rejection.
+//! * No message contains the token's secret or the shared secret.
 //!
-//! Code map: `settings` (finds the node's file, and what follows from it), `protocol`
-//! (the messages), `applicant` and `sponsor` (their two ends).
+//! Code map: `settings` finds the node record and derives the name and ports, `protocol` defines
+//! the messages, and `applicant` and `sponsor` are the two sides.
 
 mod applicant;
 mod protocol;
@@ -45,10 +66,10 @@ use crate::identity::marker::PeersMarker;
 use crate::identity::record::{NewKeys, NodeRecord, reject_keys_of_cluster};
 use crate::identity::{ClusterIdentity, NodeIdentity};
 
-/// Minimum number of characters in a shared secret. Who poses as a peer can try guesses offline.
+/// Minimum length of a shared secret. An attacker who poses as a peer can brute-force it offline.
 const SECRET_LENGTH_MIN: usize = 32;
 
-/// What is wrong with disks that hold another store than a token names.
+/// The error for disks that hold a different store than the one being joined.
 const FOREIGN_STORE: &str = "belongs to another store, and nothing was changed. Only empty disks \
                              can join. To keep its objects, copy them first: ferrozone mirror";
 
@@ -56,18 +77,19 @@ const FOREIGN_STORE: &str = "belongs to another store, and nothing was changed. 
 const ONLY_RELEASED: &str = "a disk was prepared by `ferrozone disk adopt`, and nothing was \
     changed. Start it together with the disks of a node of its cluster, or with --join";
 
-/// What the command line says about the node's cluster.
+/// The command-line options that determine the node's cluster.
 #[derive(Debug, Clone, Default)]
 pub struct JoinOptions {
-    /// Where other nodes reach this one.
+    /// The address at which other nodes reach this one (`--advertise`).
     pub advertise: Option<HostPort>,
-    /// A join token, or with `peers` the secret that they share.
+    /// A join token or, with `peers`, a shared secret of at least 32 characters (`--join`).
     pub secret: Option<Secret>,
-    /// A file with the same.
+    /// A file that contains the token or secret (`--join-file`). It takes precedence over `secret`.
     pub secret_file: Option<PathBuf>,
     /// The nodes that start together. For a node that has joined, addresses of other nodes.
     pub peers: Vec<HostPort>,
-    /// Whether empty disks found a store although the machine seems to belong to a cluster.
+    /// Whether to create a store on empty disks even if the machine appears to belong to a cluster
+    /// (`--new-cluster`).
     pub is_new_cluster: bool,
 }
 
@@ -105,10 +127,11 @@ impl JoinOptions {
     }
 }
 
-/// Parses `HOST` or `HOST:PORT` as the address of a node's internal port.
+/// Parses `HOST` or `HOST:PORT` as the address of a node's internal port, which defaults to 9002.
 ///
 /// # Errors
-/// What is wrong with it.
+/// If the text is malformed, the port is outside 1026 to 65534, or the host is a wildcard address
+/// such as `0.0.0.0`.
 pub fn parse_address(text: &str) -> Result<HostPort, String> {
     // An IPv6 address alone reads better without brackets.
     let host = text.parse::<Ipv6Addr>().map_or(text.to_owned(), |ip| format!("[{ip}]"));
@@ -117,7 +140,7 @@ pub fn parse_address(text: &str) -> Result<HostPort, String> {
     let address =
         address.map_err(|_| format!("{text:?} is not a host; expected HOST or HOST:PORT"))?;
 
-    // The ports beside it are taken too, and ports under 1024 need privileges.
+    // The node also uses the two ports below and the one above. Those under 1024 are privileged.
     if !(1026..u16::MAX).contains(&address.port()) {
         return Err(format!("{text:?}: the port must be 1026 or more, and below 65535"));
     }
@@ -129,11 +152,11 @@ pub fn parse_address(text: &str) -> Result<HostPort, String> {
     Ok(address)
 }
 
-/// Returns the node's identity, and sets its name, address and ports in `config`. A node that is new
-/// founds or joins a cluster now, and with `peers` it waits for them. Nothing is written.
+/// Returns the node's identity, and sets its name, address and ports in `config`. A new node founds
+/// or joins a cluster, and with `peers` waits for them indefinitely. Nothing is written to disk.
 ///
 /// # Errors
-/// Why the node cannot join, with what to do.
+/// If the node cannot join or found a cluster. The message tells the operator what to do.
 pub async fn prepare(config: &mut Config, options: &JoinOptions) -> anyhow::Result<NodeIdentity> {
     let wants_to_join = options.secret.is_some() || options.secret_file.is_some();
     let is_asked = wants_to_join || options.advertise.is_some();
@@ -202,7 +225,8 @@ async fn decide(
             PeersMarker::check(config, &record, options.advertise.as_ref())?;
         }
 
-        // All nodes that it knows may have been replaced while it was away.
+        // Add the token's addresses, because all known nodes may have been replaced in the
+        // meantime.
         for address in options.token().into_iter().flat_map(|token| token.addresses) {
             record.voters.entry(address).or_default();
         }
@@ -213,7 +237,7 @@ async fn decide(
         return Ok((record, None));
     }
 
-    // It must not become the founder of a second cluster with the same key.
+    // A node with a corrupt record must not found a second cluster with the same key.
     found.damaged.take().map_or(Ok(()), Err)?;
     if let Some(error) = found.unreadable.take().filter(|_| found.used_dir.is_none()) {
         return Err(

@@ -1,4 +1,5 @@
-//! The messages of a join. They go to the internal port, over TLS 1.3 without a client certificate.
+//! The join protocol. It runs on the internal port, over TLS 1.3 without a client certificate. The
+//! listener calls such a client a *guest*.
 //!
 //! ```text
 //!   applicant                                     sponsor, any node of the cluster
@@ -8,8 +9,13 @@
 //!                                             <-- proof, and the keys or a refusal
 //! ```
 //!
-//! A *proof* is an HMAC by the secret over a value that only the two ends of this TLS connection
-//! know (RFC 9266). So it is useless to anybody in between, and the secret is never sent.
+//! The applicant may be unable to verify the sponsor's certificate, so sending the join secret
+//! would expose it to a man in the middle. Instead, each side sends a *proof*: an HMAC, keyed with
+//! the secret, of the TLS channel binding (RFC 9266). Only the two ends of a connection know that
+//! value, so a proof cannot be relayed or replayed.
+//!
+//! The `Identify` callback verifies that the cluster can reach the applicant at its advertised
+//! address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -42,12 +48,12 @@ use crate::identity::record::KeyedCertificate;
 
 /// Maximum length of a request in bytes.
 const REQUEST_BYTES_MAX: u32 = 16 << 10;
-/// Maximum length of an answer in bytes. A grant has 66 for each earlier cluster key.
+/// Maximum length of a reply in bytes. A grant needs 66 bytes for each former cluster key.
 const ANSWER_BYTES_MAX: u32 = 16 << 20;
 /// How long a connection may take to open. The internal port gives a guest ten seconds in all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What each side proves. They differ, so that a proof cannot be sent back.
+/// The label in each side's proof. They differ to prevent a reflection attack.
 pub(super) const APPLICANT: &str = "join: applicant";
 pub(super) const SPONSOR: &str = "join: sponsor";
 
@@ -90,7 +96,7 @@ pub(super) type Reply = Option<(Proof, Decision)>;
 #[derive(Serialize, Deserialize)]
 pub(super) enum Decision {
     Granted(Box<Grant>),
-    /// This node has no store, and waits for one too.
+    /// The responding node has no store either, and is waiting for one.
     Empty,
     /// Another attempt may succeed.
     Deferred(String),
@@ -114,7 +120,7 @@ pub(super) struct Prover {
 
 impl Prover {
     pub(super) fn new<T>(secret: [u8; 32], tls: &ConnectionCommon<T>) -> anyhow::Result<Self> {
-        // With TLS 1.2, somebody in between could give two connections the same value.
+        // With TLS 1.2, a man in the middle could give two connections the same binding.
         ensure!(tls.protocol_version() == Some(ProtocolVersion::TLSv1_3), "TLS 1.3 is needed");
         let binding =
             tls.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", Some(b""))?;
@@ -157,7 +163,7 @@ async fn receive_at_most<T: DeserializeOwned>(
     Ok(message_pack::decode(&bytes)?)
 }
 
-/// Returns whether a stream begins with a request or a reply of a join. For fuzzing.
+/// Returns whether the bytes start with a valid request or reply of the join protocol. For fuzzing.
 pub fn is_message(stream: &[u8]) -> bool {
     let (mut first, mut second) = (stream, stream);
     let request = receive_at_most::<Request>(&mut first, REQUEST_BYTES_MAX).now_or_never();
@@ -191,8 +197,8 @@ pub(super) async fn call_back(address: &HostPort, nonce: u64) -> anyhow::Result<
     Ok(())
 }
 
-/// Answers one guest. `secret_of` returns the secret of a claim, and `decide` is called only for a
-/// guest who has proved that.
+/// Serves one guest connection. `secret_of` returns the secret for a token's claim, and `decide` is
+/// called only if the guest has proved knowledge of it.
 pub(super) async fn answer<F: Future<Output = Decision>>(
     mut stream: GuestStream,
     nonce: u64,

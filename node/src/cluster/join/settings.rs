@@ -23,9 +23,9 @@ use crate::identity::record::NodeRecord;
 /// The default port of the internal listener. S3 listens two ports below it, the admin API one
 /// below, and the console one above.
 pub(super) const INTERNAL_PORT: u16 = 9002;
-/// How long the disks may take. A hard disk that was asleep needs up to ten seconds.
+/// The timeout for reading a disk. A hard disk needs up to ten seconds to spin up.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the others are waited for once one has shown which store this is.
+/// How long to wait for each remaining disk once one has identified the store.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the disks say about the node.
@@ -96,7 +96,7 @@ impl Found {
             }
         }
 
-        // A first start that was interrupted has left either the record or the key.
+        // An interrupted first start may have written only the record or only the key.
         let (record_file, own_key_file) = (dir.join(NODE_NAME), dir.join("cluster.json"));
         let has_keys = match &key_file {
             Some(key_file) => fs::exists(key_file) && fs::exists(&record_file),
@@ -117,7 +117,7 @@ impl Found {
     }
 }
 
-/// Returns the name of a new node. One that follows from the address is unique.
+/// Returns the name of a new node: `node.name` if set, or else one derived from its unique address.
 pub(super) fn name_of(config: &Config, address: &HostPort) -> String {
     let host = address.host().replace(':', "-");
     match address.port() {
@@ -127,7 +127,8 @@ pub(super) fn name_of(config: &Config, address: &HostPort) -> String {
     }
 }
 
-/// Returns the address that others reach on this machine under `host`: all, unless it is loopback.
+/// Returns the IP to listen on for the advertised `host`: `node.listen` if set, loopback for a
+/// loopback host, and otherwise all interfaces.
 fn listen_ip(config: &Config, host: &str) -> IpAddr {
     config.node.listen.unwrap_or(match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
@@ -149,7 +150,7 @@ pub(super) fn internal_address(config: &Config, address: &HostPort) -> SocketAdd
 pub(super) fn configure(config: &mut Config, record: &NodeRecord) {
     let NodeRecord { name, address, .. } = record.clone();
 
-    // An address that the operator has chosen stays, because it may be closed on purpose.
+    // Keep explicitly configured addresses, which may restrict access on purpose.
     let (ip, port) = (listen_ip(config, address.host()), address.port());
     let [has_s3, has_admin] = config.has_chosen_addresses;
     if !has_s3 {
@@ -165,7 +166,7 @@ pub(super) fn configure(config: &mut Config, record: &NodeRecord) {
     (config.node.name, config.advertise) = (name, Some(address));
 }
 
-/// Returns the settings without which a node would answer clients differently from the others.
+/// Returns the settings that must be equal on all nodes, so that clients see consistent behavior.
 pub(crate) fn common_settings(config: &Config) -> BTreeMap<String, String> {
     let is_set = |is_set| if is_set { "set" } else { "not set" };
     let settings = [

@@ -1,4 +1,9 @@
-//! Decides whether a machine may join, and gives it the keys.
+//! The cluster's side of a join: validates an applicant, registers it in SCM, and sends it the
+//! keys.
+//!
+//! A key rotation must not miss a node that has just received the old key. The sponsor therefore
+//! registers the applicant first, and only then checks for the last time that no rotation has
+//! started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +30,13 @@ use crate::cluster::address_refresh::voters_of;
 use crate::identity::ClusterIdentity;
 use crate::identity::rotation::NodeKeys;
 
-/// Maximum difference between the clocks in milliseconds. Voters distrust a clock at twice as much.
+/// Maximum clock skew of an applicant in milliseconds: half the skew at which voters distrust a
+/// clock.
 const SKEW_MAX_MS: u64 = 15_000;
 /// How long a decision may take.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// A node of the cluster, as applicants meet it.
+/// Handles join requests on a node of the cluster.
 pub(crate) struct Sponsor {
     pub(crate) keys: Arc<NodeKeys>,
     pub(crate) root: Arc<RwLock<RootKey>>,
@@ -41,14 +47,16 @@ pub(crate) struct Sponsor {
 }
 
 impl Sponsor {
-    /// Returns what serves the guests of the internal port, for as long as the sponsor lives.
+    /// Returns the handler for connections without a client certificate. It works until the sponsor
+    /// is dropped.
     pub(crate) fn handler(self: &Arc<Self>) -> GuestHandler {
         let sponsor = Arc::downgrade(self);
         Box::new(move |stream| {
             let sponsor = sponsor.upgrade();
             Box::pin(async move {
                 let Some(sponsor) = sponsor else { return };
-                // A guest gets only the key that has made its token, however long the join takes.
+                // Capture the keys now, so that a guest never gets a newer key than its token was
+                // made with.
                 let cluster = sponsor.keys.identity();
                 let Ok(key) = cluster.key() else { return };
                 let shared = sponsor.keys.node.shared_secret;
@@ -144,7 +152,7 @@ impl Sponsor {
             call_scm(&*self.scm, record).await?;
         }
 
-        // The authority and root's secret may be newer than the key that has admitted the guest.
+        // The CA and root's secret may be newer than the key that authenticated the guest.
         let is_current = cluster.authority.as_ref().is_none_or(|it| it.0 == own.authority.0);
         if cluster.is_rotating() || self.keys.identity() != cluster || !is_current {
             // A new node has no key, so the rotation must not wait for it.
@@ -159,7 +167,7 @@ impl Sponsor {
     }
 }
 
-/// Returns why the records of the nodes rule an applicant out.
+/// Returns why an applicant conflicts with SCM's node records, if it does.
 fn identity_conflict(records: &[NodeInfo], application: &Application) -> Option<String> {
     let Application { id, name, address, .. } = application;
     let own = records.iter().find(|it| it.id == Some(*id));
@@ -170,8 +178,8 @@ fn identity_conflict(records: &[NodeInfo], application: &Application) -> Option<
         ));
     }
 
-    // A node that has missed a rotation may have moved, and could not tell SCM. At the applicant's own
-    // address, the call back shows that the other node is gone.
+    // A known node that missed a rotation may have moved without being able to tell SCM, so it is
+    // exempt. If the other node has the applicant's address, the callback proves that it is gone.
     let holds_name = |it: &&NodeInfo| {
         let is_gone = it.state == NodeState::Removed || it.liveness == LivenessInfo::Dead;
         it.name == *name

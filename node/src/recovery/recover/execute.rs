@@ -1,12 +1,16 @@
-//! Carries a recovery out.
+//! The steps of a recovery that write to disk. The parent module describes the algorithm, and
+//! defines *era* and *stamp*.
 //!
 //! ```text
-//!  fence all disks, mount records and nodes
-//!      --> for each group: make the replica in TARGET/recovering-N
-//!      --> quarantine the rest of TARGET --> move the replica up --> quarantine all other metadata
+//! write the new era's stamp to all disks, the mount record and all reachable nodes (the fence)
+//! for each group:
+//!     build the replica in DIR/recovering-N, where DIR is its final directory
+//!     quarantine the previous contents of DIR
+//!     move the replica's files into DIR, the identity file last
+//! quarantine all other metadata of these groups
 //! ```
 //!
-//! Invariant: from the first stamp on, no voter of the old era leads on a disk that has it.
+//! Invariant: once a disk has the new stamp, no voter of the old era becomes leader on it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,18 +42,19 @@ use crate::disks::stamps::groups_in;
 use crate::disks::{data_dir, mount_record};
 use crate::role_config;
 
-/// How many numbers are skipped if the clock is behind. As milliseconds this is 50 days.
+/// The safety margin added to the era's floor if the clock is behind: about 50 days in
+/// milliseconds.
 const NUMBERS_SKIPPED: u64 = 1 << 32;
-/// The highest floor, which as a time is in the year 2213. Ids have 48 bits for a Raft index.
+/// The highest floor of an era, as a time in the year 2213. Ids have 48 bits for a Raft index.
 const FLOOR_MAX: u64 = (7 << 45) / ENTRIES_PER_MS;
-/// Bytes that a new replica needs beside its state, for its log.
+/// Space that a new replica needs for its log, in addition to its state.
 const LOG_BYTES: u64 = 16 << 20;
-/// How often a node is asked to take the new stamp. Its disks may be writing the last one.
+/// Number of attempts to fence a node. Its disks may be busy writing the previous stamp.
 const FENCE_ATTEMPTS: u32 = 3;
 
 impl Recovery {
-    /// Returns the disk for the new voter of a group: where its state is, or else where metadata
-    /// belongs.
+    /// Returns the disk for a group's new voter. It prefers a writable disk, and among those the
+    /// one that already has the state file.
     pub(super) fn target(&self, assessment: &GroupAssessment) -> &DirectoryInfo {
         let state = assessment.plan.as_ref().and_then(RecoveryPlan::state_dir);
         let is_there = |at: &DirectoryInfo| {
@@ -61,7 +66,7 @@ impl Recovery {
         self.local.found.iter().rev().max_by_key(rank).expect("a directory has the key")
     }
 
-    /// Returns whether the state file of a plan lies on its target, so that it need not be copied.
+    /// Returns whether the plan's state file can be moved into place instead of copied.
     fn is_in_place(&self, assessment: &GroupAssessment) -> bool {
         let state = assessment.plan.as_ref().and_then(RecoveryPlan::state_dir);
         state
@@ -69,7 +74,7 @@ impl Recovery {
             .is_some_and(|dir| self.local.open.contains_key(&dir) && self.local.is_writable(&dir))
     }
 
-    /// Refuses a recovery that a target has no room for.
+    /// Fails if a target disk has too little free space.
     pub(super) async fn check_space(&self) -> anyhow::Result<()> {
         let needed_on = |disk: &Path| -> u64 {
             let there =
@@ -102,10 +107,10 @@ impl Recovery {
         Ok(())
     }
 
-    /// Copies the backups from other nodes that reach further, and surveys again.
+    /// Copies newer backups from other nodes, and repeats the assessment.
     ///
     /// # Errors
-    /// If a node or the disk fails, and as [`Self::assess`].
+    /// If a node or the local disk fails, and in the same cases as [`Self::assess`].
     pub async fn fetch(self) -> anyhow::Result<Self> {
         for (assessment, remote) in
             self.groups.iter().flat_map(|it| Some(it).zip(self.remote.as_ref()))
@@ -123,7 +128,7 @@ impl Recovery {
             for name in
                 call_node(&stub, backup.clone()).await.with_context(|| format!("ask {disk}"))?
             {
-                // The name comes from another node.
+                // The name comes from another node, so guard against path traversal.
                 anyhow::ensure!(!name.contains('/'), "{disk} names a file {name}");
                 let (file, mut offset) = (io.open(&name, OpenMode::Fresh)?, 0);
                 loop {
@@ -145,10 +150,15 @@ impl Recovery {
         Self::assess_with(config, identity, options, false).await
     }
 
-    /// Fences the old era, and makes one voter of each group. Returns what the operator does next.
+    /// Starts a new era (epoch), which fences the old voters, and creates one voter of each group.
+    /// Returns the next steps for the operator.
+    ///
+    /// With `is_open`, clients are admitted immediately. `is_confirmed` asserts that nothing was
+    /// lost.
     ///
     /// # Errors
-    /// If a disk fails, or another node has changed. The recovery can be repeated.
+    /// If a disk fails, or another node has changed since the assessment. The recovery can be
+    /// repeated.
     pub async fn run(self, is_open: bool, is_confirmed: bool) -> anyhow::Result<String> {
         self.refuse_if_changed().await?;
 
@@ -169,7 +179,7 @@ impl Recovery {
         }
         let mut text = self.fence(&stamp).await?;
 
-        // Group 0 may go back to a time before it knew some of the others.
+        // Group 0 may be rolled back to a time before some of the other groups were added.
         let stamped = stamps.iter().flat_map(|(_, stamp)| groups_in(stamp));
         let added =
             stamped.filter_map(|(group, _)| group.added()).filter(|_| om.group == Group::OM);
@@ -236,8 +246,9 @@ impl Recovery {
         Ok(())
     }
 
-    /// Returns a number above all that an earlier era may have given. None grows faster than the time
-    /// in milliseconds.
+    /// Returns the new era's floor: a number above every id that an earlier era may have issued.
+    /// The current time normally qualifies, because no id grows faster than the time in
+    /// milliseconds.
     fn floor(&self, now_ms: u64) -> u64 {
         let ends = self
             .groups
@@ -253,8 +264,9 @@ impl Recovery {
         if now_ms > highest { now_ms } else { highest + NUMBERS_SKIPPED }
     }
 
-    /// Gives the stamp to all disks, the mount record and all nodes. Returns a line for each that
-    /// failed.
+    /// Writes the stamp to all local disks, the mount record and all reachable nodes. Returns a
+    /// line for each disk that could not be written. Fails if a target disk or a node cannot be
+    /// fenced.
     async fn fence(&self, stamp: &Stamp) -> anyhow::Result<String> {
         let updated = |old: Option<&Stamp>| old.unwrap_or(stamp).updated(stamp);
         let mut text = String::new();
@@ -310,8 +322,8 @@ impl Recovery {
         Ok(text)
     }
 
-    /// Makes the new voter of a group. Returns its directory, and whether it has all that was planned.
-    /// Blocking.
+    /// Builds the new voter of a group. Returns its directory, and whether it contains all planned
+    /// entries. Blocking.
     fn continue_group(
         &self,
         assessment: &GroupAssessment,
@@ -331,7 +343,8 @@ impl Recovery {
             &target.path,
         )?;
 
-        // A plain server has no peers, which could mistake its new replica for the old one.
+        // A server with one directory and no peers can reuse raft id 1, because no other replica
+        // could mistake the new one for the old one.
         let is_plain = target.list.is_none() && self.remote.is_none();
         let number = if is_plain { 1 } else { era.floor };
         let (dir, staging_name) =
@@ -374,7 +387,7 @@ impl Recovery {
         })?;
         drop((replica, io));
 
-        // The identity comes last, because it makes the directory a replica.
+        // The identity file is moved last, because it marks the directory as a complete replica.
         quarantined.insert(quarantine_contents(&dir, era.floor, &staging_name)?);
         let mut names = names_in(&staging)?;
         names.retain(|name| name != "lock" && name != consensus::IDENTITY);
@@ -386,7 +399,8 @@ impl Recovery {
         Ok((dir, is_complete))
     }
 
-    /// Quarantines all other metadata of these groups. The next start retires what stays. Blocking.
+    /// Quarantines all other metadata of these groups. Whatever cannot be moved is retired at the
+    /// next start. Blocking.
     fn quarantine_rest(
         &self,
         targets: &[PathBuf],

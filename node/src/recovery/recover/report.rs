@@ -1,4 +1,4 @@
-//! What a recovery tells the operator: what it found, what is lost, and the next command.
+//! Formats the recovery report for the operator: what was found, what is lost, and the next steps.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -167,7 +167,7 @@ impl Recovery {
         }
     }
 
-    /// Returns the refusal of sources that cannot be merged, each with the time that it reaches.
+    /// Returns the error message for diverged sources, with the time of each one's last change.
     pub(super) fn fork_text(
         &self,
         group: Group,
@@ -186,13 +186,13 @@ impl Recovery {
         )
     }
 
-    /// Returns the command that surveys the same group.
+    /// Returns the command line that assesses the same group again.
     pub(super) fn base_command(&self) -> String {
         let group = self.options.om_group.map(|id| format!(" --om-group {id}"));
         self.config.recover_command() + &group.unwrap_or_default()
     }
 
-    /// Returns the command that carries the recovery out.
+    /// Returns the command line that runs this recovery without prompting.
     pub fn command(&self) -> String {
         let flag = if self.options.is_only { "--only" } else { "--from" };
         let sources =

@@ -1,5 +1,5 @@
-//! Finds and reads what a recovery can use: the node's disks, the other nodes, and what the operator
-//! names. Nothing here writes.
+//! Finds and reads the sources of a recovery: the node's disks, the other nodes, and the paths that
+//! the operator specifies. This module writes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -36,13 +36,13 @@ use crate::disks::mount_record::{self, FoundMountRecord};
 use crate::identity::{ClusterIdentity, NodeIdentity};
 use crate::recovery::backup_file;
 
-/// What the directory begins with in which a recovery makes a replica.
+/// Name prefix of the directory in which a recovery builds a replica.
 pub(super) const STAGING_PREFIX: &str = "recovering-";
-/// What the directory begins with into which it fetches a backup from another node.
+/// Name prefix of the directory that receives a backup from another node.
 pub(super) const FETCHED_PREFIX: &str = "fetched-";
 /// How long a recovery listens for other nodes. Without a leader, each calls every five seconds.
 const LISTEN_DURATION: Duration = Duration::from_secs(8);
-/// How long it waits for a leader to list the groups or the datanodes.
+/// How long a recovery waits for a leader to list the groups or the datanodes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 type OpenDirs = BTreeMap<PathBuf, Arc<dyn DiskIo>>;
@@ -140,7 +140,7 @@ impl LocalDisks {
     }
 }
 
-/// Returns the OM group to recover. Refuses one that serves, or that this node cannot take.
+/// Returns the OM group to recover. Fails if that group is running or this node cannot host it.
 pub(super) fn choose_group(
     config: &Config,
     options: &RecoveryOptions,
@@ -177,7 +177,7 @@ pub(super) fn choose_group(
     Ok(group)
 }
 
-/// Locks all directories on a disk that a server would. Blocking.
+/// Takes all locks on a disk that a running server would hold. Blocking.
 fn lock_disk(disk: &Path) -> anyhow::Result<Result<OpenDirs, StoreInUse>> {
     let mut dirs = vec![disk.to_owned(), disk.join(DATANODE_NAME)];
     dirs.retain(|dir| fs::exists(&dir.join("lock")));
@@ -213,7 +213,8 @@ fn metadata_in(dir: &Path, group: Group) -> anyhow::Result<Vec<PathBuf>> {
     Ok(dirs)
 }
 
-/// Returns a directory, unless it is empty, and those that an interrupted recovery has left in it.
+/// Returns the staging directories that an interrupted recovery left in `dir`, and `dir` itself if
+/// it contains files.
 fn with_staged(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let names = names_in(dir)?;
     let staged =
@@ -222,7 +223,8 @@ fn with_staged(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(staged.chain(has_files.then(|| dir.to_owned())).collect())
 }
 
-/// Reads all metadata of a group. Returns that, and with `--only` what that has named.
+/// Reads all metadata of a group. With `--only`, the specified sources are returned separately, as
+/// the second value.
 pub(super) async fn read(
     group: Group,
     local: &LocalDisks,
@@ -240,7 +242,7 @@ pub(super) async fn read(
     };
     let own: Vec<_> = local.open.keys().filter(is_own).cloned().collect();
 
-    // A disk on another node stands for what was fetched from it.
+    // The name of a remote disk refers to the local copy that was fetched from it.
     let is_remote = |it: &&RecoverySource| remote.is_some_and(|remote| remote.has_disk(&it.path));
     let mut sources: Vec<_> = options.sources.iter().filter(|it| !is_remote(it)).cloned().collect();
     if options.is_only && sources.len() < options.sources.len() {
@@ -250,7 +252,7 @@ pub(super) async fn read(
 
     let (cluster, is_only) = (local.cluster.id, options.is_only);
     let read = move || {
-        // The named sources come first, so that a wrong one is refused at once.
+        // Read the specified sources first, so that a wrong one fails early.
         let mut named = new_survey(group, cluster);
         for source in &sources {
             add_source(&mut named, group, source).with_context(|| {
@@ -267,8 +269,8 @@ pub(super) async fn read(
     task::spawn_blocking(read).await?
 }
 
-/// Returns the encryption keys in what earlier recoveries have quarantined, and in the scheduled
-/// backups and those from before an upgrade. What cannot be read is skipped, because the recovery does not depend on it.
+/// Returns the encryption keys found in quarantined metadata, scheduled backups and pre-upgrade
+/// backups. Unreadable files are skipped, because the recovery does not depend on them.
 pub(super) async fn keys_in_archives(
     config: &Config,
     local: &LocalDisks,
@@ -282,7 +284,7 @@ pub(super) async fn keys_in_archives(
     let read = move || {
         let mut survey = new_survey(Group::OM, cluster);
         for disk in disks {
-            // What was quarantined of a mount point lies inside it.
+            // A mount point cannot be renamed, so its quarantine directory is inside it.
             let replicas = entries_of(&disk, |name| is_of_group(name, Group::OM));
             for parent in replicas.iter().chain([&disk]) {
                 for path in entries_of(parent, |name| name.starts_with(REPLACED_PREFIX)) {
@@ -308,7 +310,7 @@ pub(super) async fn keys_in_archives(
     Ok(task::spawn_blocking(read).await?)
 }
 
-/// Returns the paths in a directory whose names are wanted. Blocking.
+/// Returns the entries of a directory whose names match a filter. Blocking.
 fn entries_of(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
     let names = names_in(dir).unwrap_or_default();
     names.iter().filter(|name| is_wanted(name)).map(|name| dir.join(name)).collect()
@@ -321,7 +323,7 @@ fn new_survey(group: Group, cluster: ClusterId) -> RecoveryPlanner {
     }
 }
 
-/// Adds what a source has of a group. Blocking.
+/// Adds a source's metadata of one group to the planner. Blocking.
 fn add_source(
     survey: &mut RecoveryPlanner,
     group: Group,
@@ -345,7 +347,7 @@ fn add_source(
         bail!("it is not a file, a directory, or a disk of a running node");
     }
 
-    // What was quarantined of a mount point lies inside it.
+    // A mount point cannot be renamed, so its quarantine directory is inside it.
     let mut names = path.iter().rev().take(2).filter_map(|name| name.to_str());
     let of_group = names.find_map(|name| Group::possible().find(|it| is_of_group(name, *it)));
     let dirs = match of_group {
@@ -356,11 +358,11 @@ fn add_source(
     dirs.iter().try_for_each(|dir| Ok(survey.add_dir(&fs::open_dir_to_read(dir)?)?))
 }
 
-/// The other nodes of a cluster, as far as they answer.
+/// The other nodes of the cluster that responded.
 pub(super) struct Remote {
     pub(super) nodes: Arc<OtherNodes>,
     pub(super) surveys: NodeSurveys,
-    /// What group 0 knows of the groups. It is empty if group 0 does not serve.
+    /// The OM groups according to group 0. Empty if group 0 is not running.
     pub(super) om_groups: Vec<OmGroupInfo>,
 }
 
@@ -379,7 +381,8 @@ impl NodeService for Callers {
 }
 
 impl Remote {
-    /// Asks the known nodes, and those that call meanwhile. `None` for a single server.
+    /// Listens for calls from other nodes, then queries those and all known nodes. Returns `None`
+    /// for a single server.
     pub(super) async fn survey(
         config: &Config,
         identity: &Arc<NodeIdentity>,
@@ -405,8 +408,8 @@ impl Remote {
         Ok(Some(remote))
     }
 
-    /// Asks the nodes that may hold something of an added group. They do not call while group 0 and
-    /// SCM serve, so these name them.
+    /// Queries the nodes that may hold metadata of an added group. They do not call this node while
+    /// group 0 and SCM are running, so their addresses come from those two.
     async fn survey_added_groups(&mut self) {
         let transport = &self.nodes.transport;
         if let Some(address) = self.leader(Group::OM)
@@ -503,7 +506,7 @@ impl Remote {
         backups
     }
 
-    /// Returns the running replica that has applied most, as if it were an automatic backup.
+    /// Returns the running replica with the highest applied index, in the form of `backups`.
     pub(super) fn newest_replica(
         &self,
         group: Group,

@@ -1,19 +1,23 @@
-//! Founds the OM groups that an operator adds, and keeps groups on the nodes that are named for them.
+//! Founds (bootstraps) the OM groups that an operator adds, and replaces nodes that leave a group.
+//!
+//! If a group's first node simply started a new group, it could lose its disk and start a second
+//! one, and the group would have two histories. Group 0 therefore issues a permit for each attempt:
 //!
 //! ```text
 //!  group 0 permits an attempt --> the first node begins as the only voter --> the others add
 //!  themselves --> the leader reports a voter on each node --> founded
 //! ```
 //!
-//! A group that is not founded holds nothing. So if its first node has no replica, it begins
-//! another attempt, with higher raft ids.
+//! A group stores no data until it is founded, so an attempt can safely be abandoned. If the first
+//! node has no replica, it starts another attempt with higher raft ids.
 //!
 //! Invariants:
-//! * Each permit begins at most one history, and group 0 gives none for a founded group.
-//! * A replica serves only when the node knows that its attempt has founded the group (`replicas`).
-//! * A node begins no replica of an OM group while it has one of another.
+//! * Each permit starts at most one history, and group 0 issues none for a founded group.
+//! * A replica serves only when the node knows that the replica belongs to the successful attempt
+//!   (`replicas`).
+//! * A node creates no replica of an OM group while it has a replica of another.
 //!
-//! Not here: which nodes these are (`assignment`).
+//! Not here: which nodes a group is assigned to (`assignment`).
 
 use std::sync::atomic::Ordering;
 
@@ -33,8 +37,8 @@ use crate::voters::manager::{NODE_LIST_AGE_MAX, VoterManager};
 use crate::voters::node_list::NodeList;
 
 impl VoterController {
-    /// Takes the steps of an added group that need no leader. Returns whether there was one, or
-    /// `None` if the leader must be asked.
+    /// Executes the steps of an added group that need no leader. Returns whether it made a change,
+    /// or `None` if the caller should continue with the leader's view.
     pub(super) async fn founding_step(
         &mut self,
         manager: &VoterManager,
@@ -49,7 +53,7 @@ impl VoterController {
         self.is_founding = !record.is_founded;
         self.interval = if self.is_founding { BUSY_CHECK_INTERVAL } else { CHECK_INTERVAL };
         if self.is_founding {
-            // Other nodes may have named positions of an abandoned attempt.
+            // Other nodes may have reported log positions of an abandoned attempt.
             manager.node.stamps.known(group).set_remote(Vec::new());
         }
 
@@ -64,7 +68,8 @@ impl VoterController {
             return Ok(is_idle.then_some(false));
         }
 
-        // Only a founded group is stamped, so group 0 has gone back in time, and will be told.
+        // Only founded groups appear in stamps, so group 0 was rolled back. `RollbackGuard` will
+        // register the group again.
         if !manager.node.stamps.newest.lock().of(group.name()).position.is_none() {
             return Ok(Some(false));
         }
@@ -80,7 +85,8 @@ impl VoterController {
         timeout(CALL_TIMEOUT, permit).await??;
         failpoint::hit("om_group_after_permit");
 
-        // Each change of the nodes raises the raft id too, so no other node can take this one.
+        // Any change of the group's nodes also raises the raft id, so no other node can use this
+        // one.
         let groups = timeout(CALL_TIMEOUT, manager.node.links.om.refresh()).await??;
         let record = Assignment::of(id, &groups).map(|it| it.record).unwrap_or_default();
         if record.is_founded || record.nodes.first() != Some(node) {
@@ -93,8 +99,8 @@ impl VoterController {
         Ok(Some(true))
     }
 
-    /// Has group 0 name another node in place of one that has left. Only the leader's node does this.
-    /// Returns whether it did.
+    /// Asks group 0 to replace a node that has left the group. Only the leader's node does this.
+    /// Returns whether a node was replaced.
     pub(super) async fn reassign(
         &mut self,
         manager: &VoterManager,
@@ -148,7 +154,7 @@ impl VoterController {
             let is_decommissioned = !own.is_empty() && !serving.contains_key(node);
             // If this node has no datanode, the others may never have had one either.
             let is_forgotten = own.is_empty() && manager.node.config.data_disk_count() > 0;
-            // A recovered group 0 may name nodes that it has left long ago.
+            // A recovered group 0 may list nodes that it moved away from long ago.
             let is_outdated = assigned.id.is_first()
                 && group.recovery.era_floor > 0
                 && members_on(group, node).is_empty()

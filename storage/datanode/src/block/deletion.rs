@@ -1,19 +1,43 @@
-//! Carries out SCM's orders to delete blocks, seal containers and drop replicas.
+//! Deletes blocks by hole punching, seals containers and drops replicas, as SCM orders.
 //!
-//! A deletion has four steps, and a crash after any of them is safe. (1) One durable index commit
-//! removes the rows, writes pending punches with the extents, records the ids as deleted and
-//! records the transaction's number, which is then reported as done. (2) Writes under way to those
-//! ids are refused. (3) After the last reader has finished, the extent is punched and the hole
-//! synced. (4) The pending punch is removed. Space is never reused, so punching again after a crash
-//! is harmless.
+//! Many blocks share one container file, so a block's space is freed by punching a hole where its
+//! *extent*, its range of the file, was. That takes two updates which cannot be atomic, one to the
+//! index and one to the file. If the hole came first, a crash would leave a row that points to
+//! zeros, which looks like corruption. If the row were simply removed first, a crash would leak the
+//! space. In addition, a reader may still be streaming the block, or a delayed write of it may
+//! still arrive.
 //!
-//! All orders that are waiting share that commit, and each file is synced once.
+//! # The steps
 //!
-//! Invariants:
-//! * An extent is punched only if its header or trailer names the block, or if it begins with zeros.
-//! * One that is torn or begins with zeros is punched only in the replica's own file, and only up to
-//!   the next header.
-//! * Repeating a deletion transaction changes nothing.
+//! SCM sends *deletion transactions*: lists of block ids, numbered consecutively per container.
+//! Suppose that transaction 7 deletes block B while a client is reading it.
+//!
+//! 1. If the replica is open or under repair, B's id is recorded as deleted. From now on a write of
+//!    B is rejected, including one that is already in progress.
+//! 2. One durable index commit removes B's row, adds a *pending punch* row with its extent, and
+//!    stores the deleted id and the number 7. New readers no longer find B, and the datanode
+//!    reports transaction 7 as done.
+//! 3. The client's read has pinned B, so the extent stays for now. After the read has finished,
+//!    housekeeping punches the extent and syncs the file. Punching also waits while the replica is
+//!    being sent to another datanode.
+//! 4. A non-durable commit removes the pending punch.
+//!
+//! After a crash before step 2, SCM resends the transaction. After a later crash, the pending punch
+//! is found and executed again. That is harmless, because offsets in a file are never reused.
+//!
+//! All waiting transactions share the commit of step 2, and each file is synced once. On a file
+//! system without hole punching, extents are overwritten with zeros, and `rewrite` frees the space.
+//!
+//! # Invariants
+//!
+//! A punch is irreversible, so the index alone is not trusted to say where a block is:
+//!
+//! * An extent is punched only if its header or trailer identifies the block, or if it starts with
+//!   zeros, as it does after an interrupted punch.
+//! * An extent that is torn or starts with zeros is punched only up to the next extent header. One
+//!   that starts with zeros is kept if the file belongs to another replica.
+//!
+//! Transactions are applied in order, and repeating one has no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,18 +56,18 @@ use crate::format::file_names::file_name;
 use crate::index::{IndexBatch, IndexError};
 use crate::metrics;
 
-/// SCM's order to carry out one deletion transaction.
+/// SCM's order to apply one deletion transaction.
 pub(crate) struct DeletionOrder {
     pub(crate) container: Arc<Container>,
     pub(crate) transaction: u64,
     pub(crate) blocks: Vec<LocalId>,
-    /// The transactions up to this one were done here, even if the index that recorded them is
-    /// lost. SCM forgets a transaction only after every replica has reported it.
+    /// All transactions up to this one were applied here, even if the index that recorded them is
+    /// lost. SCM purges a transaction only after every replica has reported it.
     pub(crate) purged: u64,
 }
 
-/// Deletes blocks durably; their space is freed once their readers have finished. Orders that are
-/// not carried out come again.
+/// Deletes blocks durably. Their space is freed once their readers have finished. SCM resends any
+/// order that was not applied.
 pub(crate) fn delete_blocks(disk: &Disk, orders: Vec<DeletionOrder>) -> Result<(), BlockError> {
     let mut by_container = BTreeMap::<_, Vec<_>>::new();
     for order in orders {
@@ -72,8 +96,8 @@ pub(crate) fn delete_blocks(disk: &Disk, orders: Vec<DeletionOrder>) -> Result<(
     deletions.iter().try_for_each(|deletion| punch_deleted(&deletion.container))
 }
 
-/// Adds the orders for one container to a batch. Transactions are taken only in order, because the
-/// recorded number means that all earlier ones are done too. The caller holds the index writer.
+/// Adds the orders for one container to a batch. Transactions are applied only in sequence, because
+/// the recorded number implies that all earlier ones are done. The caller holds the index writer.
 fn prepare(mut orders: Vec<DeletionOrder>, batch: &mut IndexBatch) -> Option<BlockDeletion> {
     orders.sort_by_key(|order| order.transaction);
     let container = orders.first()?.container.clone();
@@ -92,9 +116,9 @@ fn prepare(mut orders: Vec<DeletionOrder>, batch: &mut IndexBatch) -> Option<Blo
         return None;
     }
 
-    // The ids are recorded as deleted before the look-up. Then a write that is settled later is
-    // refused, and one settled earlier is found. OM has freed the ids forever, so they stay
-    // unwritable even if the rest fails.
+    // Record the ids as deleted before looking them up. A concurrent write then either completes
+    // later and is rejected, or has completed already and is found. OM never reuses an id, so they
+    // can stay recorded even if the commit fails.
     let rows = blocks.iter().map(|local| (id, *local));
     if state.tracks_deleted_ids() {
         state.deleted.extend(&blocks);
@@ -166,8 +190,8 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     disk.flush_index_with(batch, false, &[])
 }
 
-/// Returns how many bytes from its start may be punched of a deleted block's extent, so that a wrong
-/// index cannot destroy another block.
+/// Returns how many bytes at the start of a deleted block's extent can be punched safely. This
+/// keeps a wrong index row from destroying another block.
 fn punchable_bytes(
     container: &Arc<Container>,
     local: LocalId,
@@ -175,7 +199,7 @@ fn punchable_bytes(
 ) -> Result<u64, BlockError> {
     let reader = ExtentReader::new(container, local, *extent)?;
     if reader.has_header()? || reader.has_trailer()? {
-        // A legacy file can have a repaired block in the unwritten rest of a torn extent.
+        // In a legacy file, a repaired block can lie in the unwritten remainder of a torn extent.
         let is_torn = extent.length == 0;
         return if is_torn { reader.bytes_before_next_header() } else { Ok(extent.size) };
     }
@@ -186,7 +210,8 @@ fn punchable_bytes(
         return if is_another { Ok(0) } else { reader.bytes_before_next_header() };
     }
 
-    // A bad sector takes both ends of a small block. That costs its space, and nothing else.
+    // One bad sector can destroy both header and trailer of a small block. That only leaks its
+    // space.
     let (head, salt) = (head.unwrap_or_default(), &container.header.salt);
     if container.layout.decode_header(&head, extent.offset, salt).is_some() {
         container.record_damage("the extent of a deleted block belongs to another block: kept");
@@ -196,8 +221,8 @@ fn punchable_bytes(
     Ok(0)
 }
 
-/// Stops taking blocks and seals the container durably once no write is under way. Call it again
-/// until it is sealed.
+/// Stops accepting blocks, and seals the container durably if no write is in progress. Call it
+/// again until the container is sealed.
 pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
     disk.check(container.id())?;
@@ -214,8 +239,8 @@ pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     seal(container)
 }
 
-/// Cuts off unused space and writes the seal. The index must be durable, and no write may be under
-/// way.
+/// Truncates unused space and writes the seal. The index must be durable, and no write may be in
+/// progress.
 pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
     // The lock keeps the file from being grown or zero-filled meanwhile. Later attempts see that it
@@ -248,8 +273,8 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
     disk.changed(container.id());
     tracing::info!(container = %container.id(), "container sealed");
 
-    // The seal rejects every write, so single rows are not needed. This need not be durable: rows
-    // that reappear do no harm.
+    // The seal rejects every write, so the rows of deleted ids are no longer needed. This need not
+    // be durable: rows that reappear do no harm.
     let _writer = disk.index_writer.lock();
     let batch = IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
     if let Err(error) = disk.flush_index_with(batch, false, &[]) {
@@ -312,7 +337,7 @@ pub(crate) fn drop_leftovers(
 
 fn remove_file(disk: &Disk, id: ContainerId) -> Result<(), BlockError> {
     let removed = match disk.io.remove(&file_name(id)) {
-        // Somebody else has removed it.
+        // The file was already removed externally.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| disk.io.sync_names()),
     };

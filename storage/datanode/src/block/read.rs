@@ -1,14 +1,17 @@
-//! Reads blocks and checks every byte before it is sent.
+//! Reads blocks, and verifies every byte before it is sent.
 //!
-//! The chunk list is checked against the digest that the reader asks for, and each chunk against
-//! the list. A small block is one read of its extent, and a large one is read in runs. The disk
-//! fetches the whole range at once, into the page cache.
+//! The stored list of chunk CRCs is verified against the digest that the reader specifies, and each
+//! chunk against that list. An extent of up to 128 KiB takes a single read. A larger one is read in
+//! *runs* of consecutive chunks, 512 KiB each, after a read-ahead hint has made the disk fetch the
+//! entire range sequentially.
 //!
-//! What the page cache holds is read on the caller's task, because the switch to another thread
-//! would cost as much as reading 100 KiB. Everything else is read on blocking threads, one run ahead
-//! of the reader. A stalled reader therefore occupies two runs of memory but no thread.
+//! A small extent, or a single run without read-ahead, is read on the caller's task if it is in the
+//! page cache, because a switch to another thread would cost as much as reading 100 KiB. Everything
+//! else is read on blocking threads, one run ahead of the reader. A stalled reader therefore holds
+//! two runs of memory but no thread.
 //!
-//! Invariant: a chunk that fails its check is never sent, and its replica is reported as unhealthy.
+//! Invariant: a chunk that fails verification is never sent, and its replica is reported as
+//! unhealthy.
 
 use std::sync::Arc;
 
@@ -30,10 +33,10 @@ use crate::disk::throttle::SEEK_BYTES;
 use crate::error::BlockError;
 use crate::format::extent::{Extent, decode_crcs};
 
-/// Maximum size of an extent that is read at once.
+/// Maximum size of an extent that is fetched with a single read.
 pub(crate) const WHOLE_READ_BYTES_MAX: u64 = 128 << 10;
 
-/// Answers one read request.
+/// Serves one read request.
 pub(crate) async fn read(
     container: Arc<Container>,
     request: ReadBlock,
@@ -81,8 +84,8 @@ pub(crate) async fn read(
     Ok(stream)
 }
 
-/// Returns whether an extent is the one that a reader means. The reader of a piece does not know the
-/// piece's digest, and checks the bytes itself.
+/// Returns whether an extent matches the request. The reader of an erasure-coded piece does not
+/// know the piece's digest, and verifies the bytes itself.
 fn is_requested(container: &Container, extent: &Extent, request: &ReadBlock) -> bool {
     extent.length == request.block_length
         && (extent.digest == request.digest || container.header.shard.is_some())
@@ -141,7 +144,7 @@ impl StoredBlockReader {
         BlockError::Corrupt(self.block(), what)
     }
 
-    /// Returns the first chunk to read and the one after the last.
+    /// Returns the range of chunks to read, with an exclusive end.
     fn chunks(&self) -> (u64, u64) {
         let first = self.offset / CHUNK_BYTES as u64;
         (first, chunk_count(self.offset + self.length))
@@ -181,14 +184,16 @@ impl StoredBlockReader {
 
     /// Returns the requested chunks if they are one run and the page cache holds them.
     fn read_cached(&self, ahead_bytes: u64) -> Result<Option<ChunkRun>, BlockError> {
-        // A miss starts a read. It must not precede a longer sweep, or a hard disk would seek twice.
+        // A cache miss starts a disk read. Avoid that before a longer read-ahead, or a hard disk
+        // would seek twice.
         let (extent, (first, end)) = (self.pinned.extent, self.chunks());
         let is_one_run = end - first <= RUN_CHUNKS && ahead_bytes == 0;
         if extent.size > WHOLE_READ_BYTES_MAX && !is_one_run {
             return Ok(None);
         }
 
-        // If there is an error, the read on the blocking thread will meet and handle it again.
+        // Ignore read errors here. The fallback on the blocking thread hits them again and handles
+        // them.
         let file = self.container().file()?;
         let cached = |(offset, length)| file.read_cached(offset, length).ok().flatten();
         if extent.size <= WHOLE_READ_BYTES_MAX || self.length == extent.length {
@@ -221,7 +226,7 @@ impl StoredBlockReader {
         Ok(Box::pin(stream::iter([Ok(self.run_of(bytes)?)])))
     }
 
-    /// Returns the requested chunks from the bytes of a whole extent.
+    /// Extracts and verifies the requested chunks from the bytes of an entire extent.
     fn run_of(&self, bytes: Vec<u8>) -> Result<ChunkRun, BlockError> {
         let extent = self.pinned.extent;
         let layout = self.container().layout;
@@ -292,7 +297,8 @@ impl StoredBlockReader {
         self.check_run(data, crcs[first as usize..end as usize].to_vec())
     }
 
-    /// Has the disk fetch the range and `ahead_bytes` more in one sweep. A single run needs no hint.
+    /// Starts one sequential read-ahead of the range plus `ahead_bytes`. A single run needs no
+    /// hint.
     fn start_reading(&self, ahead_bytes: u64) -> Result<(), BlockError> {
         let (extent, data_offset) = (self.pinned.extent, self.container().layout.data_offset());
         let longest = READ_AHEAD_BYTES_MAX + READ_AHEAD_BYTES_MAX / 8;
@@ -316,8 +322,8 @@ impl StoredBlockReader {
             reader.start_reading(ahead_bytes)?;
             let crcs = Arc::new(reader.read_crcs()?);
             let until = end.min(first + RUN_CHUNKS);
-            // The first run is read before the answer begins, so that damage in it gives an error,
-            // not a broken stream.
+            // Read the first run before the response starts, so that damage in it produces an error
+            // instead of a broken stream.
             reader.read_run(&crcs, first, until).map(|run| (crcs, run, until))
         });
         let (crcs, run, next) = begun.await.map_err(|_| BlockError::Stopping)??;

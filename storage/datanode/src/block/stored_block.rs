@@ -1,15 +1,14 @@
-//! Reads what is intact of a block that may be damaged, chunk by chunk.
+//! Reads the intact chunks of a block that may be damaged.
 //!
-//! A client's read fails at the first damage. Copies, repairs and read-backs must go on, because
-//! the next chunk may be the last good copy. They also look into the quarantined extents with the
-//! block's id: a rebuilt index leaves a block out if one of its chunks is damaged.
+//! A client's read (`block::read`) fails at the first bad chunk. Copies, repairs and read-backs
+//! must continue, because the next chunk may be the last good copy. They also search the
+//! quarantined extents with the block's id (see `format::recovery`), because a rebuilt index omits
+//! any block with a damaged chunk. The callers record the damage.
 //!
-//! Bad sectors that are met here do not count against the disk, since the same ones are read again
-//! and again. The disk is probed instead.
+//! Read errors here do not count towards the disk's error limit, because the same bad sectors are
+//! read repeatedly. Instead, `Disk::probe` checks that the disk is still there.
 //!
-//! Invariant: a chunk is returned only if it has the CRC of a list that matches the block's digest.
-//!
-//! Not here: reads for clients (`read`), recording the damage (the callers).
+//! Invariant: a chunk is returned only if its CRC matches a chunk list that matches the digest.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -50,12 +49,11 @@ impl ChunkList {
         is_right.then(|| Self { length, digest, crcs: crcs.into() })
     }
 
-    /// Returns the number of chunks.
     pub(crate) fn count(&self) -> u64 {
         self.crcs.len() as u64
     }
 
-    /// Returns the numbers of all chunks, in runs that are read at once.
+    /// Returns all chunk numbers, divided into runs of one read each.
     pub(crate) fn runs(&self) -> impl Iterator<Item = Range<u64>> + use<> {
         let count = self.count();
         (0..count)
@@ -150,8 +148,9 @@ impl ExtentReader {
             self.file.length().map_err(|error| self.disk.io_failed("open a container", error))?;
         let end = size.min(file_end.saturating_sub(offset));
 
-        // After a crash the extent may be punched already. Reading its hole would keep the index's
-        // writers waiting. The file's header is data, so without any, holes cannot be found here.
+        // After a crash the extent may be punched already. Skip holes, because reading them would
+        // hold the index writer for long. The file header is always data, so if no data is reported
+        // at all, the file system cannot report holes.
         let knows_holes = matches!(self.file.next_data(0), Ok(Some(_)));
         let skip_hole = |start: u64| match self.file.next_data(offset + start) {
             Ok(Some(data)) => (data.start - offset) / PAGE_BYTES * PAGE_BYTES,
@@ -214,7 +213,7 @@ impl ExtentReader {
         for number in chunks {
             let chunk = match &mut all {
                 Some(all) => Some(all.split_to(all.len().min(CHUNK_BYTES))),
-                // One bad sector fails the whole read, so each chunk is tried by itself.
+                // One bad sector fails the entire read, so retry each chunk separately.
                 None => self.data(list.length, &(number..number + 1))?,
             };
             found.push(chunk.filter(|chunk| list.matches(number, chunk)));
@@ -248,9 +247,9 @@ fn absent_chunks(
     Ok(absent)
 }
 
-/// All that a replica has of one block. None of it is punched while this lives. All methods block.
+/// All extents that a replica has for one block, pinned so that none is punched. All methods block.
 pub(crate) struct StoredBlock {
-    /// The extent that the index names. If there is one, clients read no other.
+    /// The extent in the index. If there is one, clients read no other.
     pub(crate) indexed: Option<ExtentReader>,
     quarantined: Vec<ExtentReader>,
     _pin: PinnedBlock,
@@ -287,8 +286,8 @@ impl StoredBlock {
         })
     }
 
-    /// Returns the extent that says which length and digest the block has. A quarantined extent
-    /// says that only if its trailer is intact.
+    /// Returns the extent that determines the block's length and digest. A quarantined extent
+    /// qualifies only if its trailer is intact.
     pub(crate) fn extent(&self) -> Option<Extent> {
         self.all().map(|reader| reader.extent).find(|extent| extent.length > 0)
     }

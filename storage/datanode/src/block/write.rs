@@ -1,20 +1,22 @@
-//! Writes blocks: turns chunks from the network into an extent that the group commit makes durable.
+//! Writes blocks: turns chunks from the network into an extent, which `disk::group_commit` then
+//! makes durable.
 //!
-//! A small block is one buffer and one pwrite on the caller's task. Long blocks wait in line for
-//! memory, are received into it, and are written at once on a blocking thread. So a sync covers whole
-//! blocks in the order of the file, and a hard disk hardly seeks. Beside short blocks they are written
-//! in smaller parts. A block whose sender is slow gives
-//! the memory back, and is written run by run.
+//! A block of up to 256 KiB is written with one `pwrite` on the caller's task. Writing longer
+//! blocks as their bytes arrive would interleave many uploads, and each sync would make a hard disk
+//! seek between all their extents. So a long block waits for buffer memory, is received into it,
+//! and is then written contiguously on a blocking thread. There are two exceptions:
 //!
-//! The pwrites cover whole pages, because the kernel must read a page to write part of it; the rest
-//! is carried over. The trailer is written last, and only if all chunks were right.
+//! * While short blocks are arriving, long ones are written in smaller parts, to keep syncs short.
+//! * If the sender is slow, the block releases its buffer and is written as its chunks arrive.
+//!
+//! Each `pwrite` covers entire pages, because the kernel must read a page to write part of it. The
+//! remainder is carried over to the next `pwrite`. The trailer is written last, and only if all
+//! chunks were valid.
 //!
 //! Invariants:
-//! * A chunk is checked against its writer's CRC before it is written.
-//! * A write that fails leaves nothing behind: its extent is punched when its [`ExtentReservation`]
-//!   is dropped.
-//!
-//! Not here: the sync (`group_commit`), permission to write (`service`).
+//! * A chunk is verified against the sender's CRC before it is written.
+//! * A failed write leaves nothing behind: its extent is punched when its [`ExtentReservation`] is
+//!   dropped.
 
 use std::sync::Arc;
 
@@ -45,7 +47,7 @@ const INLINE_WRITE_BYTES_MAX: u64 = 256 << 10;
 /// left to do.
 const WRITEBACK_BYTES: u64 = 4 << 20;
 
-/// Writes a block that has arrived as a whole.
+/// Writes a block that has arrived in a single run.
 pub(crate) async fn write_small(
     container: Arc<Container>,
     request: WriteBlock,
@@ -126,7 +128,8 @@ pub(crate) async fn write_stream(
         let permits = disk.permit_run(bytes).await?;
         let is_last = writer.length + bytes >= request.length;
         let step = disk.load.spawn_blocking(move || {
-            // A disk that hangs must keep the memory counted.
+            // Hold the memory permits here, so that they stay taken as long as a hung disk holds
+            // the buffers.
             let _memory = memory;
             runs.into_iter().try_for_each(|run| writer.write(run))?;
             let tail = if is_last { Some(writer.finish()?) } else { None };
@@ -135,7 +138,7 @@ pub(crate) async fn write_stream(
         let digest;
         (writer, digest) = step.await.map_err(|_| BlockError::Stopping)??;
 
-        // The permits go to the sync before the sender is waited for.
+        // Pass the permits to the group commit before waiting for the sender again.
         let Some(digest) = digest else {
             disk.commits.written(container.id(), &writer.file, permits);
             continue;
@@ -161,7 +164,7 @@ pub(crate) async fn write_stream(
     }
 }
 
-/// Adds runs until they have at least `bytes`. It can be cancelled.
+/// Receives runs until `runs` holds at least `bytes`. Cancel-safe.
 async fn receive(
     body: &mut ChunkStream,
     runs: &mut Vec<ChunkRun>,
@@ -174,7 +177,8 @@ async fn receive(
     Ok(())
 }
 
-/// Returns the next run. A sender that stalls is given up, because its container cannot be sealed.
+/// Returns the next run. A stalled sender times out, because its write would keep the container
+/// from being sealed.
 async fn next_run(body: &mut ChunkStream) -> Result<Option<ChunkRun>, BlockError> {
     let stalled = |_| Some(Err(Failure::new(Status::Retry, "the block's upload has stalled")));
     let run = timeout(PROGRESS_TIMEOUT, body.next()).await.unwrap_or_else(stalled);
@@ -213,8 +217,8 @@ async fn begin(
     }
 }
 
-/// Answers a second write of an id. A repeat of the first write gets the same answer; anything else
-/// is refused.
+/// Handles a second write of an id. An identical retry gets the same receipt, and anything else is
+/// rejected.
 fn repeat(
     container: &Container,
     request: &WriteBlock,
@@ -314,7 +318,7 @@ fn encode_tail(
     tail
 }
 
-/// Hands a write whose bytes are in place to the group commit and waits for the sync.
+/// Queues a completely written extent for the group commit, and waits for the sync.
 async fn commit(
     reservation: ExtentReservation,
     length: u64,
@@ -367,7 +371,7 @@ impl StreamWriter {
         Ok(())
     }
 
-    /// Writes whole pages and keeps the rest for the next call.
+    /// Writes complete pages and keeps the remainder for the next call.
     fn put(&mut self, data: &Bytes) -> Result<(), BlockError> {
         let total = self.carry.len() + data.len();
         let whole = total - total % PAGE_BYTES as usize;

@@ -80,8 +80,7 @@ struct CopyState {
 pub(crate) enum CopyAdmission {
     /// Start the copy.
     Begin,
-    /// Nothing: the copy is running or has just failed, and its report says so, or there are too
-    /// many copies.
+    /// Do nothing: the copy is running or has just failed, or there are too many copies.
     Ignore,
 }
 
@@ -196,7 +195,7 @@ impl CopyRegistry {
         }
     }
 
-    /// Reports progress to SCM, which gives up copies that make none.
+    /// Reports progress to SCM, which cancels copies that make none.
     pub(crate) fn report_progress(
         &self,
         changes: &ChangedContainers,

@@ -2,8 +2,9 @@
 //!
 //! Client writes, copies, rewrites and SCM's commands can all create, replace or drop the replica
 //! of one container, concurrently. [`DatanodeContext`] holds the set of replicas with the lock and
-//! the tombstones that keep these operations consistent. Its submodules track the background work
-//! that SCM has ordered; `replication` and `scanner` do that work.
+//! the tombstones (records of dropped replicas) that keep these operations consistent. Its
+//! submodules track the background work that SCM has ordered; `replication` and `scanner` do that
+//! work.
 
 pub(crate) mod copy_registry;
 pub(crate) mod read_back_queue;
@@ -42,7 +43,8 @@ const TOMBSTONES_MAX: usize = 1 << 20;
 pub(crate) struct DatanodeContext {
     pub(crate) config: DatanodeConfig,
     pub(crate) id: DatanodeId,
-    /// Drawn at each start. SCM uses it to ignore late messages from before a restart.
+    /// A random number, new at each start. SCM uses it to ignore late messages from before a
+    /// restart.
     pub(crate) incarnation: u64,
     pub(crate) disk: Arc<Disk>,
     pub(crate) containers: RwLock<BTreeMap<ContainerId, Arc<Container>>>,
@@ -57,13 +59,13 @@ pub(crate) struct DatanodeContext {
     pub(crate) read_backs: ReadBackQueue,
     /// Repairs that SCM has ordered.
     pub(crate) repairs: Arc<RepairQueue>,
-    /// Limits the number of replicas sent to other datanodes at once.
+    /// Limits the number of replicas that are sent to other datanodes concurrently.
     pub(crate) fetches: Arc<Semaphore>,
     /// Reports on absent replicas that commands have named, kept until SCM has received them.
     pub(crate) absence_reports: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
     pub(crate) keys: RwLock<Arc<Vec<TokenKey>>>,
-    /// Whether SCM has registered this datanode and sent the token keys. Without the keys every
-    /// call is refused.
+    /// Whether SCM has registered this datanode and sent the token keys. Without the keys, every
+    /// block request is rejected.
     pub(crate) is_registered: platform::watch::Sender<bool>,
     pub(crate) changes: Arc<ChangedContainers>,
     /// The highest term of an SCM leader that has sent a command.
@@ -71,7 +73,7 @@ pub(crate) struct DatanodeContext {
     /// The number of the latest request for a scrub that SCM has sent, or 0.
     pub(crate) scrub_request: AtomicU64,
     pub(crate) is_stopping: AtomicBool,
-    /// Spawns in the bulkhead of its disk.
+    /// Spawns tasks in the disk's bulkhead, which isolates them from the tasks of other disks.
     pub(crate) spawner: task::Spawner,
     pub(crate) loops: Mutex<Vec<ActorExit>>,
     pub(crate) tasks: Mutex<Vec<platform::task::JoinHandle<()>>>,
@@ -79,8 +81,8 @@ pub(crate) struct DatanodeContext {
 
 impl DatanodeContext {
     pub(crate) fn finish(&self) {
-        // A write that was cut off punches its extent when it is dropped. If writers of an open
-        // container still live, its state would be recorded half-way. The next start recovers it.
+        // A cancelled write punches its extent when it is dropped. If any write is still in flight,
+        // the index would record an intermediate state, so leave the disk to crash recovery.
         let is_idle = |container: &Arc<Container>| container.state.lock().in_flight.is_empty();
         if self.disk.is_failed() || !self.containers.read().values().all(is_idle) {
             return;
@@ -151,7 +153,8 @@ impl DatanodeContext {
         }
 
         let container = self.create(claim.container, claim.generation, claim.replication, shard)?;
-        // The first write to a new store determines its erasure code, before any further disk joins.
+        // Report immediately: the first write to a new cluster determines its erasure code, before
+        // any further disk joins.
         self.disk.changed(claim.container);
         Ok(container)
     }
@@ -192,8 +195,8 @@ impl DatanodeContext {
         self.tombstones.lock().get(&container).is_some_and(|dead| *dead >= generation)
     }
 
-    /// Returns the replica if its generation is lower; refuses if it is not. The caller holds
-    /// `creating`.
+    /// Returns the local replica, if any. Fails if it or a tombstone has `generation` or a later
+    /// one. The caller holds `creating`.
     pub(crate) fn older_than(
         &self,
         id: ContainerId,
@@ -208,8 +211,9 @@ impl DatanodeContext {
         Ok(found)
     }
 
-    /// Drops a replica for good. If its disk has failed, the replica is only forgotten: should the
-    /// disk come back, SCM sees the replica and orders the drop again. The caller holds `creating`.
+    /// Drops a replica permanently. If its disk has failed, the replica is dropped only from
+    /// memory: should the disk return, SCM sees the replica and orders the drop again. The caller
+    /// holds `creating`.
     pub(crate) fn drop_replica(&self, container: &Arc<Container>) -> Result<(), BlockError> {
         if !container.disk.is_failed() {
             deletion::drop_replica(container, wire::clock::now_ms())?;
@@ -260,7 +264,8 @@ impl DatanodeContext {
         *dead = generation.max(*dead);
     }
 
-    /// Returns all reports about one container: its replica here, a copy under way, a lost replica.
+    /// Returns all reports about one container: its replica, a copy in progress, and a lost
+    /// replica.
     pub(crate) fn reports_of(&self, id: ContainerId) -> Vec<ReplicaReport> {
         let replica = self.containers.read().get(&id).map(|container| container.report());
         let lost = self.lost.lock().get(&id).cloned();

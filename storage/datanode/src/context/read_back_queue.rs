@@ -1,7 +1,8 @@
-//! Admission control for the read-backs that SCM orders.
+//! Admission control for read-backs, in which SCM has a replica verify a list of blocks
+//! (`scanner::verify`).
 //!
-//! SCM repeats an order until it is answered, and each one reads many blocks. The queue drops the
-//! repeats and limits how many read concurrently, so that the disk still serves clients.
+//! SCM repeats an order until it gets the result, and each order reads many blocks. The queue drops
+//! the repeats and limits how many read concurrently, so that the disk still serves clients.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +11,10 @@ use tokio::sync::Semaphore;
 
 /// Maximum number of SCM's read-backs that wait or run. SCM repeats those that do not fit.
 const READ_BACKS_MAX: usize = 16;
-/// Maximum number of them that read at once, so that the disks still serve clients.
+/// Maximum number of read-backs that read concurrently, so that the disk still serves clients.
 const READING_MAX: usize = 2;
 
-/// The read-backs that SCM has ordered and that are not answered yet.
+/// The read-backs that SCM has ordered and that have not finished.
 pub(crate) struct ReadBackQueue {
     tickets: Mutex<BTreeSet<u64>>,
     pub(crate) slots: Semaphore,

@@ -12,13 +12,13 @@ use wire::ids::ContainerId;
 
 /// Maximum number of repairs that wait or run. SCM repeats orders that do not fit.
 const REPAIRS_MAX: usize = 16;
-/// Maximum number of them that run at once, so that the disks still serve clients.
+/// Maximum number of repairs that run concurrently, so that the disk still serves clients.
 const RUNNING_MAX: usize = 2;
 
 /// The repairs that SCM has ordered.
 pub(crate) struct RepairQueue {
-    /// For each container, from when on another order is accepted, on the steady clock. This is
-    /// `u64::MAX` while a repair waits or runs.
+    /// For each container, the steady-clock time at which another order is accepted. `u64::MAX`
+    /// while a repair is waiting or running.
     blocked_until_ns: Mutex<BTreeMap<ContainerId, u64>>,
     pub(crate) slots: Semaphore,
 }

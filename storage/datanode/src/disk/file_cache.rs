@@ -1,8 +1,8 @@
-//! Limits the number of container files that are open at once.
+//! Limits the number of open container files.
 //!
-//! The oldest files of sealed containers are closed first. Open containers are being written, so
-//! their files stay open. The next reader of a closed file opens it again, and reads under way keep
-//! it open.
+//! The files of sealed containers are closed in the order in which they were opened, and reopened
+//! on demand. A read in progress keeps its file open. Files that still accept writes are never
+//! closed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

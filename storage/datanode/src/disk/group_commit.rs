@@ -1,21 +1,44 @@
-//! Group commit: all writers that wait on a disk share one sync per file.
+//! Group commit: concurrent writers share one sync per container file.
 //!
-//! A writer puts its bytes in place and joins a queue. One loop per disk takes everything from the
-//! queue, syncs each file once, and answers the writers. The next batch gathers while a sync runs,
-//! so the batch size follows the load and no timer is needed.
+//! A block must be durable before it is acknowledged, and syncs are slow. If each write had its own
+//! sync of 10 ms, a disk could store only 100 blocks per second, however small they were.
 //!
-//! Blocks reach the kernel's memory faster than a disk can store them. A sync of all that has
-//! gathered would take seconds on a busy disk, and the disk would look as if it hung. So each write
-//! needs *permits*, and only a sync frees them. All permits together stand for what the disk writes
-//! in half a second, so a page costs more of them on a slow disk. Using half of them triggers a
-//! sync. This slows writers to the disk's speed. Short blocks have their own permits, so that they
-//! do not wait behind long ones. While there are short blocks, a sync covers only 100 ms of long ones.
+//! Instead, a writer writes its extent to the page cache and joins a queue. One loop per disk
+//! drains the queue, syncs each affected file once, and then replies to all writers of that batch.
+//! Writers that arrive during a sync form the next batch:
 //!
-//! If a sync fails, it is unknown which bytes are on the disk. A second sync would wrongly succeed,
-//! because the kernel has dropped the error along with the dirty pages. So the disk leaves service
-//! *first*. Then this batch and all later writes are refused, and no further sync is tried.
+//! ```text
+//! writers:  A   B  C  D           E
+//! disk:     |--- sync for A ---|--- sync for B, C, D ---|--- sync for E ---|
+//! ```
 //!
-//! Invariant: no write is answered or indexed before the sync that covers it has succeeded.
+//! A lone writer is synced immediately, and batches grow with the load, so no timer is needed.
+//!
+//! # Back-pressure
+//!
+//! The page cache accepts data much faster than a disk stores it. If writers could queue 1 GB for a
+//! disk that writes 100 MB/s, the next sync would take 10 s. Every small write would wait for it,
+//! and the disk would appear to hang.
+//!
+//! So a writer must acquire *permits* for its bytes, and they are released only by the sync that
+//! covers these bytes. The pool of permits corresponds to what the disk writes in half a second
+//! (`disk::load` measures this), but to at least 4 MiB and at most 64 MiB. On the disk above, it
+//! allows 50 MB of unsynced data. When written bytes hold half of the pool, a sync starts even if
+//! no block is complete, and writers continue with the other half. This slows writers to the speed
+//! of the disk.
+//!
+//! Short blocks (up to 256 KiB) have a separate pool, so they never queue behind long ones for
+//! permits. While short blocks are arriving, the pool for long blocks shrinks to 200 ms of writing,
+//! so that a sync covers about 100 ms of their data.
+//!
+//! # Sync failures
+//!
+//! After a failed sync it is unknown which bytes are on the disk. A retry would falsely succeed,
+//! because the kernel has discarded the error along with the dirty pages. So the disk is taken out
+//! of service before any writer gets a reply. That batch and all later writes fail, and no further
+//! sync is attempted.
+//!
+//! Invariant: no write is acknowledged or indexed before a sync that covers it has succeeded.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -33,14 +56,14 @@ use crate::disk::load::{DiskWait, UnsyncedBytes};
 use crate::error::BlockError;
 use crate::format::extent::{Extent, PAGE_BYTES};
 
-/// A write whose bytes are in place but not yet durable.
+/// A write that is complete in the page cache but not yet durable.
 pub(crate) struct PendingCommit {
     pub(crate) reservation: ExtentReservation,
     pub(crate) extent: Extent,
     /// The permits of its last bytes.
     pub(crate) permit: Option<UnsyncedPermit>,
     pub(crate) done: oneshot::Sender<Result<(), BlockError>>,
-    /// It waits for the disk even if its writer has given up.
+    /// Keeps the write counted as waiting for the disk, even if its writer was cancelled.
     pub(crate) _wait: Arc<DiskWait>,
 }
 
@@ -49,9 +72,10 @@ const WAITING_MAX: usize = 4096;
 
 /// Maximum number of unsynced bytes of long blocks on a fast disk. More would gain nothing.
 const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
-/// The same on the slowest disk, and until the rate is known. Half of it holds the longest run.
+/// The same limit for the slowest disks, and until the write rate is known. Half of it is enough
+/// for the longest run.
 const UNSYNCED_BYTES_MIN: u64 = 4 << 20;
-/// Number of permits of each kind. A page costs one on a fast disk.
+/// Number of permits in each pool. A page costs one permit on a fast disk, and more on a slow one.
 const PERMITS: u32 = (UNSYNCED_BYTES_MAX / PAGE_BYTES) as u32;
 /// Number of permits of unsynced bytes that triggers a sync. The other half lets writers continue
 /// meanwhile.
@@ -63,13 +87,13 @@ pub(crate) struct UnsyncedPermit {
     bytes: UnsyncedBytes,
 }
 
-/// Bytes that are written but not synced. The reference to the file is weak: nothing waits for
-/// bytes of a closed file, and a dropped container must not be kept or opened again.
+/// Bytes that are written but not synced. The file reference is weak, so that it does not keep the
+/// file of a dropped container open. No writer waits for the bytes of a closed file.
 struct UnsyncedRun {
     container: ContainerId,
     file: Weak<dyn BlockFile>,
     permits: UnsyncedPermit,
-    /// If a sync is due, that waits for the disk even if all writers have given up.
+    /// Keeps a pending sync counted as waiting for the disk, even if all writers were cancelled.
     _wait: Option<DiskWait>,
 }
 
@@ -87,7 +111,7 @@ pub(crate) struct CommitQueue {
     permits: Arc<Semaphore>,
     /// Free permits for short blocks.
     short_permits: Arc<Semaphore>,
-    /// Until when short blocks count as present, on the steady clock.
+    /// The steady-clock time until which short blocks are assumed to be arriving.
     has_short_until_ns: AtomicU64,
     unsynced: Mutex<UnsyncedRuns>,
     /// Whether the next step must sync everything that is unsynced.
@@ -114,7 +138,7 @@ impl Default for CommitQueue {
 }
 
 impl CommitQueue {
-    /// Queues a write. If the queue is closed, the write is refused and undone.
+    /// Queues a write. If the queue is closed, the write fails and its extent is punched.
     pub(crate) async fn push(&self, waiting: PendingCommit) {
         if self.is_closed.load(Ordering::Acquire) {
             let _ = waiting.done.send(Err(BlockError::Stopping));
@@ -133,8 +157,8 @@ impl CommitQueue {
         free < PERMITS as usize / 4
     }
 
-    /// Notes that the bytes that took `permits` were written. These are free again after the next
-    /// sync of the container.
+    /// Records that the bytes for `permits` were written. The next sync of the container releases
+    /// the permits.
     pub(crate) fn written(
         &self,
         container: ContainerId,
@@ -197,7 +221,7 @@ impl CommitQueue {
         }
     }
 
-    /// Closes the queue; later writes are refused.
+    /// Closes the queue. Later writes are rejected.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.permits.close();
@@ -222,8 +246,9 @@ impl Disk {
         self.permit(&self.commits.short_permits, self.unsynced_limit(2), bytes).await
     }
 
-    /// Returns the maximum number of bytes of a long block that are written at once. Two such writes
-    /// may be unsynced, and a voter on the same disk must not wait for them until it is given up.
+    /// Returns the maximum size in bytes of one write to a long block. Two such writes may be
+    /// unsynced, and they must not delay a Raft voter on the same disk so long that it is
+    /// considered failed.
     pub(crate) fn long_write_bytes_max(&self) -> u64 {
         if self.has_short_writes() {
             self.long_unsynced_limit() / 2
@@ -236,7 +261,7 @@ impl Disk {
         wire::clock::steady_ns() < self.commits.has_short_until_ns.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of bytes that all permits for long blocks stand for.
+    /// Returns the number of bytes that the pool for long blocks corresponds to.
     fn long_unsynced_limit(&self) -> u64 {
         self.unsynced_limit(if self.has_short_writes() { 5 } else { 2 })
     }
@@ -259,8 +284,8 @@ impl Disk {
     }
 }
 
-/// Makes a batch durable and answers its writers. Frees the permits of all other runs that were
-/// synced.
+/// Syncs a batch and replies to its writers. Also syncs the `unsynced` runs and releases their
+/// permits.
 fn commit_batch(disk: &Disk, batch: Vec<PendingCommit>, unsynced: Vec<UnsyncedRun>) {
     disk.metrics.commit_batch(batch.len());
     wire::failpoint::hit("datanode_block_written");
@@ -285,7 +310,7 @@ fn commit_batch(disk: &Disk, batch: Vec<PendingCommit>, unsynced: Vec<UnsyncedRu
                 Err(BlockError::DiskFailed(container))
             }
         };
-        // A writer that was cancelled needs no answer; its block is durable anyway.
+        // A cancelled writer needs no reply. Its block is durable anyway.
         let _ = waiting.done.send(result);
     }
     disk.settled();

@@ -1,15 +1,16 @@
-//! Measures what a disk completes, so that a busy disk can be told from a sick one.
+//! Measures a disk's progress and throughput, to distinguish a busy disk from a faulty one.
 //!
-//! A transfer that waits behind many others makes no progress, although the disk works at full
-//! speed. So what counts is when the *disk* last completed work, and at what rate.
+//! Request latency cannot do that: a request that is queued behind many others makes no progress
+//! for seconds, although the disk works at full speed. So this module tracks when the *disk* last
+//! completed any work, and at what rate.
 //!
-//! Rates are bytes per second of elapsed time, over windows of at least a second. The duration of a
-//! single sync would overstate them, because the kernel writes ahead of it. A window shows the
-//! disk's speed only if the disk was *saturated*, which means that work waited for it for three
-//! quarters of the time. Any other window gives a lower bound.
+//! Rates are bytes per second of elapsed time, over windows of at least one second. Timing a single
+//! sync would overstate the rate, because the kernel starts write-back before the sync. A window
+//! measures the disk's speed only if the disk was *saturated*, meaning that work was waiting for it
+//! at least three quarters of the time. Any other window gives only a lower bound.
 //!
-//! Not here: the verdict (`wire::storage::health`), the limit that follows from the write rate
-//! (`group_commit`), test writes (`housekeeping`).
+//! `wire::storage::health` classifies the disk from these figures, `disk::group_commit` limits
+//! unsynced bytes by the write rate, and `node::housekeeping` retests a slow disk.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,11 +30,11 @@ const SLOW_AFTER_NS: u64 = SLOW_AFTER.as_nanos() as u64;
 /// A read that takes fewer nanoseconds may have come from the page cache, which also works while
 /// the disk hangs. Reads of a disk with a long queue take much longer.
 const DISK_READ_NS_MIN: u64 = 50_000_000;
-/// The number of reads or syncs per second that count as much as the disk's best rate. A hard disk
-/// seeks about as often.
+/// A read or sync counts as at least the bytes of one second at the best rate, divided by this. A
+/// hard disk makes about this many seeks per second.
 const SEEKS_PER_SECOND: u64 = 100;
 
-/// The work of one disk. All times are nanoseconds on the steady clock.
+/// The load statistics of one disk. All times are nanoseconds on the steady clock.
 #[derive(Default)]
 pub(crate) struct DiskLoad {
     /// The traffic that operators see.
@@ -41,13 +42,13 @@ pub(crate) struct DiskLoad {
     pub(crate) read: TrafficMeter,
     /// When the disk last completed a sync or a read.
     progress_ns: AtomicU64,
-    /// The write rate in bytes per second: that of the last window in which writers ran out of
-    /// permits, or a higher one since.
+    /// The write rate in bytes per second, from the last window in which writers ran out of
+    /// permits, or from a later window that was faster.
     write_rate: AtomicU64,
     state: Mutex<LoadState>,
 }
 
-/// Counts bytes, and tells how many there were per second lately.
+/// Counts bytes and reports their recent rate.
 #[derive(Default)]
 pub(crate) struct TrafficMeter {
     /// Bytes since the last sample.
@@ -77,26 +78,28 @@ struct LoadState {
     /// When each wait for the disk began, by its number. The first is the oldest.
     waits: BTreeMap<u64, u64>,
     last_wait: u64,
-    /// Since when nothing waits.
+    /// When the last wait ended.
     idle_since_ns: u64,
     window: Window,
-    /// The most bytes per second that the disk has ever written, and that number as it is in the
-    /// index.
+    /// The highest write rate ever measured, in bytes per second. `saved_best_rate` is the value in
+    /// the index.
     best_rate: u64,
     saved_best_rate: u64,
     /// The rate and the end of the last window, if that was saturated.
     saturated: Option<(u64, u64)>,
-    /// The start of the saturated windows in a row that were far below `best_rate`.
+    /// Start of the current series of saturated windows that were far below `best_rate`.
     slowing_since_ns: Option<u64>,
-    /// Their rate, from when they have lasted until the disk proves to be faster.
+    /// The rate of that series, once it has lasted for `SLOW_AFTER`. Cleared when the disk proves
+    /// to be faster.
     slow_rate: Option<u64>,
-    /// The rate of one such window that was that long by itself, and until when it counts. Only a
-    /// test tells it from a stall, and that waits for the work that has queued up.
+    /// The rate of a single slow window that alone lasted for `SLOW_AFTER`, and when that
+    /// measurement expires. Only a test write can distinguish this from a temporary stall, and the
+    /// test must wait until the queued work is done.
     untested: Option<(u64, u64)>,
     last_sync: Range<u64>,
     /// The bytes that are being written, or wait for a sync.
     unsynced_bytes: u64,
-    /// The last wait that had begun when a stall was noticed, and when progress was due.
+    /// The number of the newest wait when a stall was detected, and when progress had been due.
     stall: Option<(u64, u64)>,
 }
 
@@ -112,7 +115,7 @@ struct Window {
     throttled_ns: u64,
 }
 
-/// Marks that something waits for the disk while it lives.
+/// A guard that marks an operation as waiting for the disk.
 pub(crate) struct DiskWait {
     load: Arc<DiskLoad>,
     number: u64,
@@ -124,7 +127,7 @@ impl Drop for DiskWait {
     }
 }
 
-/// Counts bytes as unsynced while it lives.
+/// A guard that counts bytes as unsynced.
 pub(crate) struct UnsyncedBytes {
     pub(crate) load: Arc<DiskLoad>,
     pub(crate) count: u64,
@@ -205,8 +208,8 @@ impl LoadState {
     }
 
     fn figures(&mut self, progress_ns: u64, now_ns: u64) -> DiskFigures {
-        // The next sync may take as long as its bytes need, or as the last one, unless only that one
-        // was very slow.
+        // Expect the next sync to take as long as its bytes need or as the last sync took,
+        // whichever is longer. Ignore the last sync if it was an isolated outlier.
         let is_unusual = self.untested.is_some() && self.slow_rate.is_none();
         let sync_ns = if is_unusual { 0 } else { self.last_sync.end - self.last_sync.start };
         let transfer_ns = self.unsynced_bytes.saturating_mul(SECOND_NS).checked_div(self.best_rate);
@@ -214,8 +217,9 @@ impl LoadState {
             sync_ns.max(transfer_ns.unwrap_or(0)).min(PROGRESS_TIMEOUT.as_nanos() as u64 / 3);
         let due_ns = self.waits.values().next().map(|since| progress_ns.max(*since) + expected_ns);
 
-        // A stall ends only with the work that has waited in it, because less may complete on a very
-        // slow disk. But a long queue must not make requests fail.
+        // A stall lasts until all work that was waiting when it was detected is done, because even
+        // a very slow disk completes some work. It ends before `PROGRESS_TIMEOUT`, so that a long
+        // queue does not make requests fail.
         let oldest = self.waits.keys().next();
         self.stall = self.stall.filter(|(last_wait, due_ns)| {
             oldest.is_some_and(|it| it <= last_wait)
@@ -226,13 +230,14 @@ impl LoadState {
         let due_ns = self.stall.map(|(_, due_ns)| due_ns).or(due_ns);
         let recent = self.saturated.filter(|(_, end_ns)| now_ns < end_ns + SLOW_AFTER_NS);
 
-        // Small work may complete while a sync takes very long. Then the rate is at most this.
+        // Small operations may complete during a very long sync. This is then an upper bound of the
+        // rate.
         let oldest_ns = self.waits.values().next().map_or(now_ns, |since| *since);
         let waited_ns = now_ns.saturating_sub(oldest_ns.max(self.window.start_ns));
         let rate_max = per_second(self.window.work_bytes + self.unsynced_bytes, waited_ns);
         let is_behind = waited_ns >= SLOW_AFTER_NS && rate_max < self.best_rate / SLOWDOWN_FACTOR;
 
-        // New work would keep the test from running.
+        // Report the disk as slow for now, because new work would keep the test from running.
         let untested = self.untested.filter(|(_, until_ns)| now_ns < *until_ns).map(|it| it.0);
         let slow_rate = self.slow_rate.or(untested).or(is_behind.then_some(rate_max));
         DiskFigures {
@@ -256,15 +261,14 @@ impl DiskLoad {
         UnsyncedBytes { load: self.clone(), count }
     }
 
-    /// Like [`Self::begin_wait`], unless the disk has work or has just shown that it works.
+    /// Like [`Self::begin_wait`], but returns None if the disk is busy or has just completed work.
     pub(crate) fn begin_wait_if_idle(self: &Arc<Self>) -> Option<DiskWait> {
         let is_idle = self.inactive_ms() >= PROBE_INTERVAL.as_millis() as u64
             && self.state.lock().waits.is_empty();
         is_idle.then(|| self.begin_wait())
     }
 
-    /// Runs work that waits for the disk on a blocking thread. It counts as waiting even if the
-    /// caller has given up.
+    /// Runs disk I/O on a blocking thread. It counts as waiting even if the caller is cancelled.
     pub(crate) fn spawn_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce() -> T + Send + 'static,
@@ -287,7 +291,8 @@ impl DiskLoad {
             self.record_progress();
         }
 
-        // While there are writes, windows end with a sync, so that its bytes fall into its time.
+        // While the disk is being written, only a sync ends a window, so that a sync's bytes and
+        // its duration fall into the same window.
         let mut state = self.state.lock();
         state.add_work(bytes);
         if state.last_sync.end + SLOW_AFTER_NS < now_ns {
@@ -295,13 +300,13 @@ impl DiskLoad {
         }
     }
 
-    /// Records a group commit that made `bytes` durable during `time_ns`. `is_throttled` tells that
-    /// writers wait for permits.
+    /// Records a group commit that made `bytes` durable during `time_ns`. `is_throttled` means that
+    /// writers are waiting for permits.
     pub(crate) fn record_sync(&self, bytes: u64, time_ns: Range<u64>, is_throttled: bool) {
         self.written.bytes.fetch_add(bytes, Ordering::Relaxed);
         let (mut state, took_ns) = (self.state.lock(), time_ns.end - time_ns.start);
 
-        // What was written just before a disk became slow must not hide that.
+        // Discard the bytes written just before the slowdown, which would mask it.
         if took_ns >= SLOW_AFTER_NS {
             state.window.work_bytes -= std::mem::take(&mut state.window.written_bytes);
         }
@@ -343,8 +348,8 @@ impl DiskLoad {
         self.state.lock().figures(self.progress_ns.load(Ordering::Relaxed), steady_ns())
     }
 
-    /// Returns the size in bytes of a test write, if the disk may be slow and has nothing to do. It
-    /// takes half a second at the rate that is needed to pass.
+    /// Returns the size in bytes of a test write, if the disk is idle and may be slow. The write
+    /// takes half a second at the minimum rate that passes the test.
     pub(crate) fn test_bytes(&self) -> Option<u64> {
         let state = self.state.lock();
         let bytes = (state.best_rate / SLOWDOWN_FACTOR / 2).clamp(256 << 10, 16 << 20);
@@ -363,7 +368,7 @@ impl DiskLoad {
         }
     }
 
-    /// Sets the best rate that the index has.
+    /// Restores the best rate from the index.
     pub(crate) fn restore_best_rate(&self, rate: u64) {
         let mut state = self.state.lock();
         (state.best_rate, state.saved_best_rate) = (rate, rate);

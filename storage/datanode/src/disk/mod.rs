@@ -1,29 +1,33 @@
-//! A disk in service: its files, its index, the writers waiting for its next sync, and whether it
-//! still works.
+//! A disk in service: its files, its index, its background loops and its failure state.
 //!
 //! ```text
-//! DISK/ identity   whose disk it is       lock        held while the process lives
-//!       index.redb the index              clean       exists only after an orderly shutdown
-//!       ballast    space for the index when the disk is full
-//!       <id>.container                    one file per container
+//! DISK/ identity        the cluster and datanode that the disk belongs to
+//!       lock            held while the process runs
+//!       index.redb      the index
+//!       clean           exists only after a clean shutdown
+//!       ballast         deleted to make space for the index when the disk is full
+//!       <id>.container  one file per container
 //! ```
 //!
-//! Three loops serve a disk: one commits (`group_commit`), one updates the index, one zero-fills
-//! ahead. Each is a `platform::actor`, a thread in production.
+//! Three loops serve a disk: one syncs writes (`group_commit`), one updates the index, and one
+//! zero-fills container files ahead of the writers. Each is a `platform::actor`, which is a thread
+//! in production.
 //!
-//! ```text
-//!   in service --many reads fail--> failing: SCM replaces its replicas
-//!       `--a write or sync fails--> failed: nothing is written, but sealed replicas are still read
-//!                                     `--it vanishes, or its index fails--> gone: nothing is read
-//! ```
+//! A faulty disk may hold the last copy of some data, so it leaves service in stages:
 //!
-//! After a failed write it is unknown what the disk holds. Finding out means reading all of it past
-//! the page cache, which the next start does. Reads stay safe, because every chunk is checked.
-//! Errors that say nothing about the disk (`platform::disk::is_process_error`) must never count.
+//! | state | cause | effect |
+//! | --- | --- | --- |
+//! | failing | many reads have failed | SCM replaces its replicas |
+//! | failed | a write or sync has failed | no more writes, but sealed replicas are still read |
+//! | gone | it has disappeared, or its index has failed | no more reads either |
 //!
-//! Invariant: once [`Disk::is_failed`] is true, no write to this disk is answered with success.
+//! After a failed write the disk's contents are unknown, because the page cache may differ from the
+//! medium. They are established again only by recovery, when the disk is next opened. Reads remain
+//! safe, because every chunk is verified. Errors caused by the process's own limits, such as
+//! running out of file descriptors (`platform::disk::is_process_error`), never count against the
+//! disk.
 //!
-//! Not here: opening and recovering a disk (`open`, `recovery`).
+//! Invariant: once [`Disk::is_failed`] is true, no write to this disk is acknowledged.
 
 pub(crate) mod container;
 pub(crate) mod file_cache;
@@ -62,12 +66,13 @@ use crate::format::identity::{IDENTITY_NAME, Identity};
 use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::metrics::BlockMetrics;
 
-/// Maximum number of bytes of a block that are written at once. That is a gateway's usual last block.
+/// Maximum number of bytes of a block in one write. It covers the usual last block of an upload,
+/// which may be longer than the default block size.
 pub(crate) const WRITE_BYTES_MAX: u64 = BLOCK_BYTES_DEFAULT + BLOCK_BYTES_DEFAULT / 8;
 /// Maximum number of bytes that wait in memory for one disk.
 const RECEIVE_BYTES_MAX: usize = 3 * WRITE_BYTES_MAX as usize;
-/// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
-/// written at once.
+/// Maximum number of bytes to zero-fill ahead. This lasts for seconds of small blocks, and is still
+/// quick to write.
 const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
 /// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as
 /// many.
@@ -81,7 +86,6 @@ const READ_ERRORS_MAX: u64 = 64;
 /// Number of changes waiting for the index above which its loop is woken early.
 const RECENT_WAKE: usize = 4096;
 
-/// One disk.
 pub(crate) struct Disk {
     pub(crate) io: Arc<dyn DiskIo>,
     pub(crate) index: Index,
@@ -92,19 +96,19 @@ pub(crate) struct Disk {
     /// One permit for each byte of long blocks that may wait in memory.
     pub(crate) receive_memory: Arc<tokio::sync::Semaphore>,
     pub(crate) throttle: Arc<BackgroundThrottle>,
-    /// Locked while the reads of one range are queued. Once the device's queue is full, it takes
-    /// those of several threads in turns, and a hard disk would seek for each.
+    /// Held while the reads for one range are submitted. A device with a full queue would otherwise
+    /// interleave the reads of several threads, and a hard disk would seek for each.
     pub(crate) sweep_turn: Mutex<()>,
     pub(crate) index_writer: Mutex<()>,
     pub(crate) scrub: ScrubHistory,
     /// Whether the file system can punch holes. If it cannot, replicas are rewritten (`rewrite`).
     pub(crate) can_punch: bool,
-    /// The stored bytes from which a container of three replicas begins no further block. The
-    /// reserve is made for shards of such containers. SCM closes them only a heartbeat later, which
-    /// is too late on a small, fast disk.
+    /// A three-way replica accepts no more blocks once it stores this many bytes, because the
+    /// reserve is sized for the shards of such a container. Waiting for SCM to close it would take
+    /// a heartbeat, which is too late on a small, fast disk.
     pub(crate) convertible_bytes_max: u64,
-    /// The length of a file from which it begins no further block, if the disk cannot punch holes.
-    /// Half of it fits into the part of the reserve that a rewrite may use.
+    /// If the disk cannot punch holes, a file accepts no more blocks once it has this length. Half
+    /// of that fits into the part of the reserve that a rewrite may use.
     pub(crate) rewritable_bytes_max: u64,
     config: DatanodeConfig,
     growth_step: u64,
@@ -135,7 +139,8 @@ struct DiskInboxes {
     preparer: mpsc::Receiver<Option<Arc<Container>>>,
 }
 
-/// Containers with changes that SCM does not know yet. `urgent` makes the next report come early.
+/// The containers whose changes have not been reported to SCM. `urgent` triggers an early
+/// heartbeat.
 #[derive(Default)]
 pub(crate) struct ChangedContainers {
     changed: Mutex<BTreeSet<ContainerId>>,
@@ -170,11 +175,12 @@ impl Disk {
         let (preparer, preparer_inbox) = mpsc::channel(PREPARE_QUEUE);
         let inboxes = DiskInboxes { indexer: indexer_inbox, preparer: preparer_inbox };
 
-        // Half of this must hold what is left of a half-empty container on a full disk.
+        // A rewrite may use half of the reserve, which must hold the live blocks of a half-empty
+        // container.
         let largest = config.container_bytes_max.min(space.capacity / CONTAINERS_PER_DISK_MIN);
         let rewrite_reserve = if io.can_punch() { 0 } else { largest + largest / 4 };
 
-        // It must also hold shards (see `SpaceUse::Conversion`).
+        // The reserve must also hold shards (see `SpaceUse::Conversion`).
         let (shard_reserve, convertible_bytes_max) = match config.reserves_shard_space {
             true => (largest + largest / 4, container_share_bytes(space.capacity)),
             false => (0, u64::MAX),
@@ -255,12 +261,12 @@ impl Disk {
         self.growth_step.min(PREPARE_AHEAD_BYTES)
     }
 
-    /// Whether nothing may be written.
+    /// Whether the disk is out of service for writes.
     pub(crate) fn is_failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// Whether nothing can be read either.
+    /// Whether the disk is out of service for reads too.
     pub(crate) fn is_gone(&self) -> bool {
         self.is_gone.load(Ordering::Acquire)
     }
@@ -310,8 +316,8 @@ impl Disk {
         }
     }
 
-    /// Handles an error. A full disk stays in service, and so does one whose process lacks open
-    /// files or memory.
+    /// Handles an I/O error by taking the disk out of service, unless the disk is merely full or
+    /// the process has run out of file descriptors or memory.
     pub(crate) fn io_failed(&self, doing: &str, error: io::Error) -> BlockError {
         let error = BlockError::from_io(error);
         if let BlockError::Io(source) = &error {
@@ -320,8 +326,8 @@ impl Disk {
         error
     }
 
-    /// Handles a failed read. A bad sector only loses what is stored there. A disk with many
-    /// of them is failing, and one that does not respond at all is gone.
+    /// Handles a failed read. One bad sector affects only the data in it. Many of them make the
+    /// disk failing, and a failed probe makes it gone.
     pub(crate) fn read_failed(&self, doing: &str, error: io::Error) -> BlockError {
         if is_process_error(&error) {
             return BlockError::Short(error);
@@ -333,9 +339,8 @@ impl Disk {
         BlockError::Unreadable
     }
 
-    /// Checks that the disk is still there and still the same. It reads the identity from the
-    /// medium, through a file opened for writing, to notice a disk that was pulled out, unmounted,
-    /// replaced or remounted read-only.
+    /// Detects a disk that was unplugged, unmounted, replaced or remounted read-only. It opens the
+    /// identity file for writing and reads it, bypassing the page cache.
     pub(crate) fn probe(&self) {
         if self.is_gone() {
             return;
@@ -359,7 +364,7 @@ impl Disk {
         }
     }
 
-    /// Writes `bytes` to a file of their own, to find out whether a slow disk has recovered.
+    /// Times a write of `bytes` to a temporary file, to find out whether a slow disk has recovered.
     pub(crate) fn test_speed(&self, bytes: u64) -> Result<(), BlockError> {
         let claim = self.claim(SpaceUse::Data, bytes).ok();
         let Some(_claim) = claim.filter(|_| !self.is_failed()) else { return Ok(()) };
@@ -376,12 +381,12 @@ impl Disk {
         written.and(self.io.remove(TEST_NAME)).map_err(failed)
     }
 
-    /// Runs one sync of a container's file. Any error, even that the disk is full, takes the disk
-    /// out of service.
+    /// Runs one sync of a container's file. Any error, including a full disk, takes the disk out of
+    /// service.
     ///
-    /// Only one sync runs at a time, and a failure is marked before the next one begins. The kernel
+    /// Syncs are serialized, and a failure is recorded before the next sync starts. The kernel
     /// reports a failed write-back only once per open file. A second sync of the same file would
-    /// succeed although the bytes are lost, and the writes it covers would be acknowledged.
+    /// succeed although the bytes are lost, and the writes that it covers would be acknowledged.
     pub(crate) fn sync(
         &self,
         doing: &str,
@@ -400,7 +405,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Returns size and free space. A disk that cannot tell them leaves service.
+    /// Returns the capacity and the free space. An I/O error takes the disk out of service.
     pub(crate) fn space(&self) -> Result<DiskSpace, BlockError> {
         self.io.space().map_err(|error| self.io_failed("query the free space", error))
     }
@@ -445,8 +450,8 @@ impl Disk {
         if self.is_failed() { 0 } else { self.available_for(SpaceUse::Data).unwrap_or(0) }
     }
 
-    /// Marks that a large write is under way. This pauses zero-filling ahead, which large writes do
-    /// not need.
+    /// Marks a large write as in progress. This pauses zero-filling, which large writes do not
+    /// need.
     pub(crate) fn big_write(self: &Arc<Self>) -> BigWriteGuard {
         self.big_writes.fetch_add(1, Ordering::Relaxed);
         BigWriteGuard(self.clone())
@@ -471,7 +476,7 @@ impl Disk {
             if self.is_failed() && self.is_stopping() {
                 return;
             }
-            // A late reader may have marked a replica that this one has replaced.
+            // A late reader may have marked the dropped predecessor of this replica as dirty.
             let marked = dirty.entry(container.id()).or_insert_with(|| container.clone());
             if !Arc::ptr_eq(marked, container) && marked.state.lock().is_dropped {
                 *marked = container.clone();
@@ -502,9 +507,8 @@ impl Disk {
         self.flush_index_with(IndexBatch::default(), is_durable, &[])
     }
 
-    /// Commits `batch` together with all waiting changes. The caller holds the index writer. A
-    /// deletion changes its container's numbers in memory after the commit; if the commit fails,
-    /// the containers' state is unchanged.
+    /// Commits `batch` together with all pending changes. The caller holds the index writer. The
+    /// in-memory counters of a container reflect a deletion only after the commit has succeeded.
     pub(crate) fn flush_index_with(
         &self,
         mut batch: IndexBatch,
@@ -514,8 +518,8 @@ impl Disk {
         if self.is_failed() {
             return Err(BlockError::Index("the disk is out of service".to_owned()));
         }
-        // Checked before anything is taken from the containers, so that all changes keep waiting if
-        // there is no space.
+        // Check this before draining the dirty set, so that all changes stay pending if there is no
+        // space.
         self.check_index_space()?;
 
         batch.put_disk_rows.extend(self.scrub.take_unsaved_repairs());
@@ -554,8 +558,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the next start read the file of a container, whatever its row says. The caller holds
-    /// the index writer.
+    /// Clears `is_settled` in a container's row, so that the next start inspects its file. The
+    /// caller holds the index writer.
     pub(crate) fn unsettle(&self, container: ContainerId) -> Result<(), BlockError> {
         let row = match self.index.container(container) {
             Ok(Some(row)) => ContainerRow { is_settled: false, ..row },
@@ -605,11 +609,12 @@ impl Disk {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Stops the loops. Later writers are refused.
+    /// Stops the loops. Later writes are rejected.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         self.commits.close();
-        // A failed disk never writes its index. Its containers refer to it, so they would leak it.
+        // A failed disk never flushes its index, so break the reference cycle between the disk and
+        // its dirty containers here.
         if self.is_failed() {
             drop(std::mem::take(&mut *self.dirty.lock()));
         }
@@ -618,7 +623,7 @@ impl Disk {
         let _ = self.preparer.try_send(None);
     }
 
-    /// Makes everything durable and marks the orderly shutdown. Call it after the loops have ended.
+    /// Makes the index durable and records a clean shutdown. Call it after the loops have stopped.
     pub(crate) fn finish(&self) -> Result<(), BlockError> {
         self.flush_index(true)?;
         let failed = |error| self.io_failed("record the clean shutdown", error);
@@ -627,8 +632,8 @@ impl Disk {
         self.io.sync_names().map_err(failed)
     }
 
-    /// Drops a replica for good: from now on its tombstone refuses it, whatever is left of it on
-    /// the disk.
+    /// Permanently drops a replica from the index. Its tombstone keeps it from returning, even if
+    /// its file is still on the disk.
     pub(crate) fn drop_replica(
         &self,
         container: ContainerId,
@@ -644,7 +649,7 @@ impl Disk {
     }
 }
 
-/// Pauses zero-filling ahead while it lives.
+/// A guard that pauses zero-filling.
 pub(crate) struct BigWriteGuard(Arc<Disk>);
 
 impl Drop for BigWriteGuard {

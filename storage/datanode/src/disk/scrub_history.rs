@@ -1,6 +1,5 @@
-//! What a disk remembers of its scrub and its repairs, in memory and in its index.
-//!
-//! Not here: the scrub itself (`scrub`).
+//! The scrub progress and repair counters of a disk. They are stored in the index, so that a scrub
+//! (`scanner::scrub`) resumes after a restart.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,13 +14,14 @@ use crate::index::{DiskRow, Index, IndexBatch, IndexError};
 /// What the index stores about the scrub of a disk. Fields are only ever appended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ScrubRecord {
-    /// When this record was made. A disk that was never verified is overdue a period later.
+    /// When this record was created. A disk that was never scrubbed is overdue one period later.
     created_ms: UnixMs,
     pub(crate) completed: Option<ScrubPass>,
     pub(crate) running: Option<ScrubPass>,
     /// The container and the offset in its file at which the running pass continues.
     pub(crate) position: (ContainerId, u64),
-    /// The last container of the running pass. Without it, a pass could follow writers for ever.
+    /// The last container of the running pass. Without this limit, new containers could keep a pass
+    /// from ever finishing.
     pub(crate) last_container: ContainerId,
 }
 
@@ -36,8 +36,8 @@ pub(crate) struct ScrubHistory {
 }
 
 impl ScrubHistory {
-    /// Loads the rows when the disk is opened. A missing or damaged record is made anew in `batch`.
-    /// The disk then counts as verified only if it `is_empty`.
+    /// Loads the rows when the disk is opened. A missing or damaged record is recreated in `batch`,
+    /// and the disk then counts as scrubbed only if it `is_empty`.
     pub(crate) fn load(
         &self,
         index: &Index,

@@ -1,10 +1,12 @@
 //! Accounting of a disk's free space.
 //!
-//! Whoever takes space claims it first, so no two count on the same bytes. A claim lasts until the
-//! file system has allocated them. The last free bytes are the *reserve*. Only work that frees space
-//! in the end may take from it, so a full disk can still be repaired and coded.
+//! Checking the free space before a write is not enough, because two concurrent copies could both
+//! count on the same free bytes. So each operation first *claims* the space that it needs, and
+//! holds the claim until the file system has allocated it.
 //!
-//! Not here: the ballast, which is the index's last resort (`disk`).
+//! A completely full disk could not be repaired, compacted or converted to erasure coding, because
+//! each of these writes before it frees anything. So the last free bytes are a *reserve*, which
+//! only such operations may use.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +16,8 @@ use platform::disk::BlockFile;
 use crate::disk::Disk;
 use crate::error::BlockError;
 
-/// The index is not written with less free space than this: an error inside redb would take the
-/// disk out of service.
+/// Minimum free space for writing the index. Running out of space inside redb would take the disk
+/// out of service.
 pub(crate) const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// What space is claimed for.
@@ -25,9 +27,9 @@ pub(crate) enum SpaceUse {
     Data,
     /// The repair of a block or the rewrite of a replica, which soon frees as much as it takes.
     Replacement,
-    /// A shard that is built from replicas. A conversion frees space on some disks only, so the
-    /// others must hold several shards until it is their turn. With two parity shards, these add up
-    /// to at most one container.
+    /// A shard that is built from replicas. A conversion frees space only on the disks that hold
+    /// the replicas, so other disks must store several shards before one of their own replicas is
+    /// converted. With two parity shards, these add up to at most one container.
     Conversion,
 }
 
@@ -37,7 +39,7 @@ pub(crate) struct SpaceAccounting {
     claimed: Arc<AtomicU64>,
 }
 
-/// Space that others do not get until this is dropped.
+/// A guard that keeps free space from being claimed by others.
 pub(crate) struct SpaceClaim {
     claimed: Arc<AtomicU64>,
     bytes: u64,
@@ -68,7 +70,7 @@ impl Disk {
 
     /// Claims space, or fails with `DiskFull`.
     pub(crate) fn claim(&self, space_use: SpaceUse, bytes: u64) -> Result<SpaceClaim, BlockError> {
-        // A claim that cannot fit must not be in the way of others, even for a moment.
+        // Check first, so that a claim that cannot fit never makes a concurrent claim fail.
         if bytes > self.available_for(space_use)? {
             return Err(BlockError::DiskFull);
         }
@@ -82,8 +84,8 @@ impl Disk {
         fits.then_some(claim).ok_or(BlockError::DiskFull)
     }
 
-    /// Allocates a container's file from the offset `from` to the first of `ends` that there is
-    /// space for, and returns that.
+    /// Allocates a container's file from the offset `from` up to the first of `ends` for which
+    /// there is space. Returns that end.
     pub(crate) fn grow_file(
         &self,
         file: &dyn BlockFile,

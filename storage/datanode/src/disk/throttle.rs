@@ -1,10 +1,13 @@
 //! Shares a disk between clients and background work: copies, repairs, read-backs and rewrites.
 //!
-//! For each step of background work, waiting clients may do four times as much. So it gets
-//! a fifth of a disk for which clients wait, and all of one for which none does. Work is counted in
-//! bytes. Time would not do, because a step also waits in the clients' queue.
+//! Unthrottled repairs would starve clients, and strict priority for clients would starve repairs
+//! on a busy disk. So for each byte of background work, waiting clients may transfer four bytes
+//! before the next background step runs. Background work gets a fifth of a contended disk, and all
+//! of an idle one. The shares are measured in bytes, because the duration of a step includes the
+//! time that it spends queued behind clients.
 //!
-//! Not here: the scrub, which must keep its period (`scrub`), and `scm.repair_bandwidth` (`copy`).
+//! The scrub (`scanner::scrub`) has its own throttle, because it must finish within its period.
+//! Copies and repairs also enforce `scm.repair_bandwidth` separately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,27 +17,26 @@ use wire::storage::health::STALL_TIMEOUT;
 
 /// Clients do this many times as much work as the background.
 const CLIENT_FACTOR: u64 = 4;
-/// The bytes as which a read or a sync counts at least. That is more than it costs a solid-state
-/// disk, and less than it costs a hard disk.
+/// The minimum cost of a read or a sync, in bytes. This overestimates it for an SSD and
+/// underestimates it for a hard disk.
 pub(crate) const SEEK_BYTES: u64 = 256 << 10;
-/// Background work goes on while it owes the clients at most this many bytes. So short steps do not
-/// wait one by one.
+/// Background work does not wait while it owes clients at most this many bytes, so that short steps
+/// can run in a burst.
 const CREDIT_BYTES: u64 = 16 << 20;
-/// The maximum number of times that a step finds clients waiting. Then it runs, so that a queue
-/// that does not move stops no repair. They are spread over [`STALL_TIMEOUT`].
+/// How many times a step checks for waiting clients, spread over [`STALL_TIMEOUT`]. It then runs
+/// regardless, so that a stuck client queue cannot block repairs.
 const CHECKS_MAX: u32 = 100;
 
-/// The throttle of one disk.
 #[derive(Default)]
 pub(crate) struct BackgroundThrottle {
     waiting_clients: AtomicUsize,
-    /// The bytes that clients may transfer for the steps so far.
+    /// The bytes that clients may still transfer in return for past background steps.
     owed_bytes: AtomicU64,
     /// Locked by the job that is next.
     turn: tokio::sync::Mutex<()>,
 }
 
-/// Marks that a client waits for the disk while it lives.
+/// A guard that marks a client as waiting for the disk.
 pub(crate) struct ClientWait {
     throttle: Arc<BackgroundThrottle>,
     bytes: u64,
@@ -61,13 +63,14 @@ impl BackgroundThrottle {
         let _ = self.owed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
     }
 
-    /// Waits for the turn of a step that transfers `bytes`. A job that learns them only from the
-    /// step calls this after it.
+    /// Waits until a step that transfers `bytes` may run. A job that does not know the size in
+    /// advance calls this after the step.
     pub(crate) async fn wait_for_turn(&self, bytes: u64) {
         let _turn = self.turn.lock().await;
         let deadline = Instant::now() + STALL_TIMEOUT;
 
-        // A wake-up would find the shortest gap between two requests of one client.
+        // Poll, because a notification would fire in even the shortest pause between two requests
+        // of one client.
         while self.waiting_clients.load(Ordering::Relaxed) > 0
             && self.owed_bytes.load(Ordering::Relaxed) > CREDIT_BYTES
             && Instant::now() < deadline

@@ -1,17 +1,21 @@
-//! Encodes and decodes extent headers and trailers and the first two pages of a container file.
+//! Encodes and decodes the structures of a container file: its header page, its seal page, and the
+//! header and trailer of each extent.
+//!
+//! An *extent* is the range of the file that holds one block:
 //!
 //! ```text
-//! extent:  | header 64 | data ... | padding or hole | chunk CRCs, 4 each | trailer 64 |
-//!          its size is a multiple of 4 KiB
+//! | header 64 | data ... | padding or hole | chunk CRCs, 4 each | trailer 64 |
+//! sizes in bytes; the total is a multiple of 4 KiB
 //! ```
 //!
-//! The trailer ends the extent, whose size follows from the header alone, so a file can be read
-//! without an index. Both end in a CRC-64 over their fields, the extent's offset in the file, and
-//! the container's *salt*: random bytes that never leave the node. Without the salt nothing valid
-//! can be forged, so neither a user's data nor earlier contents of the disk pass for an extent. The
-//! offset reveals writes that went to the wrong place.
+//! The header alone determines the extent's size, and so the position of the trailer. A file can
+//! therefore be parsed without the index.
 //!
-//! Not here: which extents a file holds (`recovery`), when they are written (`write`).
+//! Recovery searches the file for headers, which is a risk: a user could upload an object that
+//! contains a well-formed extent, and recovery could mistake it for a block. So the CRC-64 of each
+//! header and trailer also covers the container's *salt*, random bytes that never leave the node.
+//! Neither user data nor stale disk contents can then pass as an extent. The CRC covers the
+//! extent's file offset too, which detects misdirected writes.
 
 use crc::{CrcAlgorithm, Digest};
 use uuid::Uuid;
@@ -21,8 +25,7 @@ use wire::storage::block::Replication;
 use wire::storage::chunk::{BlockDigest, chunk_count};
 use wire::storage::erasure::{ErasureCode, Shard};
 
-/// Page size in bytes. Extents begin and end at multiples of it, because a disk writes or loses a
-/// page as a whole.
+/// Page size in bytes. Extents are page-aligned, because a disk writes or loses entire pages.
 pub const PAGE_BYTES: u64 = 4096;
 /// Size of an extent header in bytes.
 pub const HEADER_BYTES: usize = 64;
@@ -37,7 +40,7 @@ const FLAG_EXACT: u32 = 1;
 const CONTAINER_HEADER_BYTES: usize = 88;
 const SEAL_BYTES: usize = 48;
 const FLAG_COPY: u16 = 1;
-/// What a header has as its replication type if it is that of a shard.
+/// The value of `replication` in the header of a shard.
 const CODED: u8 = 2;
 /// The value of `replication` in the header of a container that keeps one replica by choice.
 const PINNED_ONE: u8 = 4;
@@ -48,7 +51,7 @@ const PINNED_ONE: u8 = 4;
 pub struct Salt(pub [u8; 16]);
 
 impl Salt {
-    /// The salt of a stand-in for a damaged header page. The real one is lost with that page.
+    /// The salt of the placeholder for a damaged header page, with which the real salt was lost.
     pub(crate) const UNKNOWN: Self = Self([0; 16]);
 }
 
@@ -63,19 +66,19 @@ impl std::fmt::Debug for Salt {
 pub struct ContainerHeader {
     /// Number of the layout that the rest of the file has.
     pub layout: u32,
-    /// The container.
+    /// Id of the container, which also determines the file's name.
     pub container: ContainerId,
-    /// The replica's generation.
+    /// Generation of the replica. A copy has a higher one than the replica that it replaces.
     pub generation: Generation,
-    /// The container's replication type.
+    /// Whether the container has one replica, three, or an erasure code.
     pub replication: Replication,
-    /// Which shard the replica is. This is set exactly if `replication` is a code.
+    /// Which shard the replica is. Set if and only if `replication` is an erasure code.
     pub shard: Option<Shard>,
-    /// Whether the replica was made by copying another one and not by writers.
+    /// Whether the replica was copied or built from others, instead of being written by clients.
     pub is_copy: bool,
-    /// The cluster.
+    /// The cluster of the datanode that created the file.
     pub cluster: ClusterId,
-    /// See [`Salt`].
+    /// Included in the CRCs of the seal and of all extent headers and trailers in the file.
     pub salt: Salt,
 }
 
@@ -88,16 +91,16 @@ pub struct Extent {
     pub size: u64,
     /// Length of the data in bytes.
     pub length: u64,
-    /// The block's digest.
+    /// Checksum over the block's id, length and chunk CRCs.
     pub digest: BlockDigest,
 }
 
 /// The fields of an extent header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtentHeader {
-    /// The block.
+    /// Id of the block that the extent holds.
     pub block: BlockId,
-    /// The replica's generation.
+    /// Generation of the replica. A copy has a higher one than the replica that it replaces.
     pub generation: Generation,
     /// Random number of this write, repeated in the trailer.
     pub nonce: u64,
@@ -110,9 +113,9 @@ pub struct ExtentHeader {
 /// The fields of an extent trailer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtentTrailer {
-    /// The block.
+    /// Id of the block. It must match the header's.
     pub block: BlockId,
-    /// The replica's generation.
+    /// Generation of the replica. A copy has a higher one than the replica that it replaces.
     pub generation: Generation,
     /// The same number as in the header.
     pub nonce: u64,
@@ -179,8 +182,8 @@ impl ExtentHeader {
         bytes
     }
 
-    /// Decodes the header at `offset`. Returns None unless `bytes` begin with one that is valid in
-    /// every field.
+    /// Decodes the header of the extent at `offset`. Returns None unless `bytes` start with a
+    /// header whose CRC and fields are all valid.
     pub fn decode(bytes: &[u8], offset: u64, salt: &Salt) -> Option<Self> {
         let bytes = bytes.get(..HEADER_BYTES)?;
         let is_ours = bytes[..8] == HEADER_MAGIC
@@ -260,18 +263,18 @@ impl ExtentTrailer {
     }
 }
 
-/// Encodes a chunk list.
+/// Encodes a block's chunk CRCs as 4 little-endian bytes each.
 pub fn encode_crcs(crcs: &[u32]) -> Vec<u8> {
     crcs.iter().flat_map(|crc| crc.to_le_bytes()).collect()
 }
 
-/// Decodes a chunk list.
+/// Decodes a block's chunk CRCs. Ignores trailing bytes that do not form a complete CRC.
 pub fn decode_crcs(bytes: &[u8]) -> Vec<u32> {
     bytes.chunks_exact(4).map(|crc| u32_at(crc, 0)).collect()
 }
 
 impl ContainerHeader {
-    /// Encodes the page.
+    /// Encodes the first page of a container file, padded with zeros to 4 KiB.
     pub fn encode(&self) -> Vec<u8> {
         let mut page = vec![0; PAGE_BYTES as usize];
         let replication = match self.replication {
@@ -302,8 +305,8 @@ impl ContainerHeader {
         page
     }
 
-    /// Decodes the page, or returns None if it is not valid. The layout may be one that this
-    /// program does not know.
+    /// Decodes the page, or returns None if it is invalid. The caller must check that `layout` is
+    /// supported.
     pub fn decode(page: &[u8]) -> Option<Self> {
         let bytes = page.get(..CONTAINER_HEADER_BYTES)?;
         let crc = crc::crc64_nvme(&bytes[..CONTAINER_HEADER_BYTES - 8]);
@@ -332,18 +335,18 @@ impl ContainerHeader {
     }
 }
 
-/// The fields of a seal.
+/// The seal of a container file, stored in its second page. It closes the file to new blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seal {
     /// Offset at which the last extent ends.
     pub end: u64,
-    /// Number of the last deletion transaction that was done when a copy was made. 0 in a file that
-    /// was written here: only the index knows its deletions, because they may not have been punched
-    /// yet.
+    /// For a copied replica, the last deletion transaction that its source had applied. Otherwise
+    /// 0: the file may still contain deleted blocks that are not punched yet, so only the index
+    /// knows which deletions were applied.
     pub deletion_done: u64,
 }
 
-/// Encodes the seal, the second page of a file that takes no more blocks.
+/// Encodes the seal, the second page of a file that accepts no more blocks.
 pub fn encode_seal(header: &ContainerHeader, end: u64, deletion_done: u64) -> Vec<u8> {
     let mut page = vec![0; PAGE_BYTES as usize];
     FieldEncoder(&mut page, 0)

@@ -1,10 +1,8 @@
-//! Checks one extent from its header to its trailer, piece by piece and in file order.
+//! Verifies one extent incrementally, in file order, without doing any I/O.
 //!
-//! The caller reads the ranges that [`ExtentCheck::next_range`] names, so it decides when the disk
-//! is used. The chunk CRCs are computed as the data passes, and compared with the list at the end.
-//! Padding carries no information and is not compared. Whole pages of it are not even read.
-//!
-//! Not here: which extents are checked, and what follows from damage (`scrub`, `rewrite`).
+//! The caller reads the ranges that [`ExtentCheck::next_range`] returns, so it controls when the
+//! disk is used. Chunk CRCs are computed as the data arrives, and compared with the stored list at
+//! the end. Padding is not verified, and pages that contain only padding are not read.
 
 use std::ops::Range;
 
@@ -15,11 +13,10 @@ use wire::storage::chunk::{BlockDigest, chunk_count, chunk_crc};
 use crate::format::extent::{ContainerHeader, Extent, PAGE_BYTES, Salt, encode_crcs};
 use crate::format::layout::ContainerLayout;
 
-/// Maximum number of bytes in one read. A client may have to wait for it, which takes about as long
-/// as one seek of a hard disk.
+/// Maximum number of bytes in one read. A client may have to wait behind it, for about as long as
+/// one seek of a hard disk.
 pub(crate) const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// The check of one extent.
 pub(crate) struct ExtentCheck {
     pub(crate) local: LocalId,
     pub(crate) extent: Extent,
@@ -66,7 +63,7 @@ impl ExtentCheck {
         start..end.min(start + READ_BYTES_MAX)
     }
 
-    /// Takes the bytes of [`Self::next_range`]. If the file ends early, they are fewer.
+    /// Consumes the bytes of [`Self::next_range`], or fewer if the file is truncated.
     pub(crate) fn feed(&mut self, bytes: &[u8]) {
         let range = self.next_range();
         let part = |wanted: Range<u64>| {
@@ -89,7 +86,8 @@ impl ExtentCheck {
         self.partial_chunk.drain(..complete);
     }
 
-    /// Says what is wrong with an extent that was read to its end. Returns None if it is intact.
+    /// Describes the damage to an extent that has been read completely, or returns None if it is
+    /// intact.
     pub(crate) fn damage(&self, container: &ContainerHeader) -> Option<&'static str> {
         let (extent, layout) = (self.extent, self.layout);
         let block = BlockId { container: container.container, local: self.local };
@@ -99,7 +97,7 @@ impl ExtentCheck {
         let Some(trailer) = self.tail.strip_prefix(encode_crcs(&self.crcs).as_slice()) else {
             return Some("its chunk list fails its checksum");
         };
-        // Without the salt no header is valid. Such a replica is known to be damaged as a whole.
+        // Headers cannot be verified without the salt. Such a replica is already marked as damaged.
         if container.salt == Salt::UNKNOWN {
             return None;
         }

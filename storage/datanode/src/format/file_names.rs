@@ -7,7 +7,7 @@ use wire::ids::ContainerId;
 
 /// Name of the index file.
 pub(crate) const INDEX_NAME: &str = "index.redb";
-/// Name of the file that marks an orderly shutdown. It exists only until the next start.
+/// Name of the marker file of a clean shutdown. The next start removes it.
 pub(crate) const CLEAN_NAME: &str = "clean";
 /// Name of a file that only takes up space. It is removed when the disk is full, to let the index
 /// record deletions.

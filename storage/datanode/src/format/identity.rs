@@ -1,11 +1,10 @@
-//! The identity of a disk: cluster, datanode and disk ids in a small file that is written once.
+//! The identity file, which binds a disk to one cluster and one datanode. It is written once, when
+//! the disk is formatted.
 //!
 //! ```text
 //! "FzDiskId" | version u32 | cluster 16 | datanode 16 | disk 16 | crc64 u64
 //! (little-endian, 68 bytes)
 //! ```
-//!
-//! Not here: the lock (`platform::disk`), the other files on a disk (`file_names`).
 
 use uuid::Uuid;
 use wire::ids::{ClusterId, DatanodeId};
@@ -15,7 +14,7 @@ use platform::disk::{DiskIo, OpenMode};
 
 const MAGIC: [u8; 8] = *b"FzDiskId";
 const BYTES: usize = 68;
-/// The version of the disk format that this program writes and reads.
+/// The version of the disk format that this binary writes and reads.
 pub const DISK_VERSION: u32 = 1;
 /// Name of the identity file.
 pub const IDENTITY_NAME: &str = "identity";
@@ -23,20 +22,20 @@ pub const IDENTITY_NAME: &str = "identity";
 /// The cluster, datanode and disk ids of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// The only cluster in which the disk can be opened.
     pub cluster: ClusterId,
-    /// The datanode.
+    /// The id under which the disk registers with SCM.
     pub datanode: DatanodeId,
-    /// The disk.
+    /// A random id, generated when the disk was formatted.
     pub disk: Uuid,
 }
 
 /// Why bytes are not a valid identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdentityError {
-    /// The bytes are damaged.
+    /// The length, the magic number or the CRC is wrong.
     Damaged,
-    /// The identity has this other version.
+    /// The file has this unsupported format version.
     Version(u32),
 }
 

@@ -1,7 +1,5 @@
-//! The layout of container files, behind a trait. A later layout will be another implementation.
-//! Files of both can exist side by side, since each names its layout in its header page.
-//!
-//! Not here: how headers and trailers of layout 1 are encoded (`extent`).
+//! The layout of container files, behind a trait so that a later format can be added. Each file
+//! records its layout in its header page, so files with different layouts can share a disk.
 
 use crate::format::extent::{
     self, ExtentHeader, ExtentTrailer, HEADER_BYTES, PAGE_BYTES, Salt, TRAILER_BYTES, extent_bytes,
@@ -10,7 +8,7 @@ use crate::format::extent::{
 /// Number of the layout that new containers get.
 pub const LAYOUT_CURRENT: u32 = 1;
 
-/// The rules of one layout.
+/// The sizes and encodings of one container file layout. Offsets and sizes are in bytes.
 pub trait ContainerLayout: Send + Sync + std::fmt::Debug {
     /// Returns the layout's number in container headers. Numbers are never reused.
     fn id(&self) -> u32;
@@ -24,17 +22,17 @@ pub trait ContainerLayout: Send + Sync + std::fmt::Debug {
     fn header_bytes(&self) -> usize;
     /// Returns the size of the trailer, the last bytes of an extent.
     fn trailer_bytes(&self) -> usize;
-    /// Encodes an extent header.
+    /// Encodes the header of the extent that starts at file offset `offset`.
     fn encode_header(&self, header: &ExtentHeader, offset: u64, salt: &Salt) -> Vec<u8>;
     /// Decodes an extent header. Returns None if it is not valid.
     fn decode_header(&self, bytes: &[u8], offset: u64, salt: &Salt) -> Option<ExtentHeader>;
-    /// Encodes an extent trailer.
+    /// Encodes the trailer of the extent that starts at file offset `offset`.
     fn encode_trailer(&self, trailer: &ExtentTrailer, offset: u64, salt: &Salt) -> Vec<u8>;
     /// Decodes an extent trailer. Returns None if it is not valid.
     fn decode_trailer(&self, bytes: &[u8], offset: u64, salt: &Salt) -> Option<ExtentTrailer>;
 }
 
-/// Returns the layout with the number `id`, if this program knows it.
+/// Returns the layout with the number `id`, or None if this binary does not support it.
 pub fn layout(id: u32) -> Option<&'static dyn ContainerLayout> {
     static PACKED: PackedLayout = PackedLayout;
     (id == PACKED.id()).then_some(&PACKED as &dyn ContainerLayout)

@@ -1,24 +1,48 @@
-//! Finds the blocks that a disk holds after a crash, by reading container files where the index
-//! does not know them.
+//! Crash recovery of a container file: finds the blocks that the index does not list.
 //!
-//! In an open container, every page outside known extents is examined. A valid header tells where
-//! its trailer is. If trailer, chunk list, digest and *all* chunks are valid too, the block is
-//! indexed, because it may have been acknowledged. Anything else that is not zero is *quarantined*:
-//! torn, damaged, or of an unfinished write. It is counted and kept, since only OM knows whether
-//! those bytes were promised to a client. A quarantined extent with a readable header is known by
-//! its id, and removed when OM deletes that id.
+//! A block is acknowledged as soon as its bytes are synced, and its index row becomes durable only
+//! seconds later. After a crash, a file can therefore contain acknowledged blocks that the index
+//! lacks, mixed with writes that never finished.
 //!
-//! A page that cannot be read is quarantined too. Many of them in one file mean that the disk is
-//! failing.
+//! A write-ahead log is recovered by truncating it at the first invalid record. That would lose
+//! data here, because writers fill their extents concurrently and finish in any order:
 //!
-//! The same function rebuilds an index from files alone.
+//! ```text
+//!   checkpoint_end
+//!         v
+//! ... | A | B: header, half its data | C: complete | D: all zeros | E: complete | zeros
+//! ```
 //!
-//! Invariants:
-//! * A block is accepted only if every byte is right.
-//! * No quarantined extent overlaps a block that is found.
-//! * Nothing is punched or overwritten here.
+//! B is a slow upload, and D was allocated but not yet written. C and E come after them in the
+//! file, but may have been acknowledged already.
 //!
-//! Not here: sealing open containers and resuming deletions (`open`).
+//! # The scan
+//!
+//! The index row of a container has a `checkpoint_end`, below which all extents are accounted for.
+//! The scan starts there, skips the extents that the index does list, and examines every other
+//! page:
+//!
+//! * A page of zeros is skipped (D).
+//! * A valid extent header gives the position of the trailer. If the trailer, the chunk list, the
+//!   digest and every chunk are valid too, the block is recovered (C and E). A valid trailer is not
+//!   enough, because unsynced pages reach the disk in any order.
+//! * If the header is valid but anything else is not, the extent is *quarantined* under its block
+//!   id (B). The scan continues with the next page, not at the end of the extent.
+//! * Any other page, including an unreadable one, is only counted as quarantined. More than 256
+//!   read errors in one file fail the scan, because the disk is failing.
+//!
+//! Quarantined data is kept. The datanode cannot distinguish a torn write from an acknowledged
+//! block that was corrupted later, whose intact chunks may be the last copies. Only OM knows
+//! whether an object references the block. A quarantined extent is freed when OM deletes its id, or
+//! when a repair has written an intact replacement.
+//!
+//! If the index is lost, the same scan rebuilds it, starting at the first extent.
+//!
+//! # Invariants
+//!
+//! * A block is recovered only if all its checksums match.
+//! * No quarantined extent overlaps a recovered block.
+//! * The scan never modifies the file. `startup::open` records its result and seals the container.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,28 +64,32 @@ pub(crate) const WINDOW_BYTES: usize = 1 << 20;
 /// leave long holes.
 static ZERO_PAGE: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
-/// Maximum number of unreadable pages in one file. With more, the disk is given up.
+/// Maximum number of read errors in one file. More than this fail the scan.
 const UNREADABLE_PAGES_MAX: u64 = 256;
 
 /// The result of scanning a container file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerScan {
-    /// Whole blocks by id.
+    /// The intact blocks, by id.
     pub found: BTreeMap<LocalId, Extent>,
-    /// Number of pages that are neither zero nor part of a whole block.
+    /// Number of pages that are neither zero nor part of an intact block.
     pub quarantined_pages: u64,
-    /// The extents among them whose header can be read. Length and digest are 0 unless the trailer
-    /// can be read too.
+    /// The incomplete or damaged extents that have a valid header. Length and digest are 0 unless
+    /// the trailer is valid too.
     pub quarantined: Vec<(LocalId, Extent)>,
     /// Number of pages or extents that the disk could not read.
     pub unreadable: u64,
-    /// Offset at which the last page that is not zero ends, and at least the end of the known and
-    /// the quarantined extents. A quarantined extent is punched whole, so nothing else may be
-    /// written into it.
+    /// Offset at which the last non-zero page, known extent or quarantined extent ends. New extents
+    /// must start here or later, because a quarantined extent is eventually punched in full.
     pub end: u64,
 }
 
-/// Scans `file` from `from` to its end, skipping the `known` extents (offset and size, ascending).
+/// Scans `file` from the offset `from` to its end, skipping the `known` extents (offset and size in
+/// bytes, in ascending order).
+///
+/// # Errors
+/// Fails if the file's length cannot be read, if more than 256 reads fail, or if the process runs
+/// out of file descriptors or memory.
 pub fn scan(
     file: &dyn BlockFile,
     header: &ContainerHeader,
@@ -116,8 +144,9 @@ pub fn scan(
             continue;
         };
 
-        // A repair can follow a torn write that reached beyond the file's end. Nothing but pages
-        // is left of that write, because its extent must never be punched.
+        // This header lies inside the previous quarantined extent: a repair appended it after a
+        // torn write whose extent reached beyond the end of the file. Punching that extent would
+        // destroy this one, so forget it and keep only its page count.
         if offset < std::mem::take(&mut quarantine_end) {
             scan.quarantined.pop();
         }
@@ -129,7 +158,7 @@ pub fn scan(
         })?;
         let local = extent.block.local;
         match whole {
-            // Of two whole extents with the same id the later one counts: the writer had given up
+            // If two intact extents have the same id, the later one wins: the writer had abandoned
             // the earlier one.
             Some(found) => {
                 offset += size;
@@ -182,7 +211,8 @@ fn read_trailer(
     Ok(layout.decode_trailer(&bytes, offset, &header.salt).filter(|trailer| trailer.fits(head)))
 }
 
-/// Returns the extent that begins with `head` if every byte of it is right.
+/// Reads and verifies the extent at `offset`, whose header is `head`. Returns None if its trailer,
+/// its chunk list or any chunk is invalid.
 pub fn read_whole(
     file: &dyn BlockFile,
     header: &ContainerHeader,

@@ -1,28 +1,34 @@
-//! The index of a disk: where each block lies, the state of each container, and which deletions are
-//! under way.
+//! The index of a disk: a redb database with the extent of each block, the state of each container,
+//! and the deletions in progress.
 //!
-//! The index is a redb database. Block rows are added by non-durable commits off the write path and
-//! become durable at checkpoints. A crash loses the newest rows, and `recovery` finds their extents
-//! in the files again. Pending punches and tombstones are durable commits of their own, since no
-//! file records them. Every durable commit asks for quick repair; otherwise the repair after a
-//! crash would walk the whole database.
+//! # Durability
 //!
-//! redb does not distinguish disk errors from damage, so the file underneath records whether the
-//! disk failed.
+//! A durable index commit for each block would add a second sync to every write. Container files
+//! are self-describing, so block rows are instead added by non-durable commits off the write path,
+//! and become durable at periodic checkpoints. A crash loses the newest rows, and
+//! `format::recovery` finds their extents in the files again.
 //!
-//! Pages are checked as they are read, and by the scrub. If one is damaged, the process starts again.
-//! That start keeps the intact rows (`salvage`), and finds the other blocks in the container files.
-//! Taking the disk out of service instead would lead people to replace it, although all of its
-//! blocks are there.
+//! No file records pending punches (extents of deleted blocks) or tombstones (dropped replicas), so
+//! these are committed durably. Every durable commit enables redb's quick repair, without which
+//! opening the database after a crash would walk all of it.
 //!
-//! Rows of blocks, extents and containers carry a CRC over key and value. A block row has fixed
-//! fields: offset, extent size, length, digest, CRC. A container row is MessagePack, so that later
-//! versions can append fields.
+//! # Corruption
 //!
-//! Invariants:
-//! * A block's row names an extent whose bytes were synced before.
-//! * Every extent below a container's `checkpoint_end` is in the index or the remains of a failed
-//!   write.
+//! Index pages are verified when they are read, and by the scrub. A damaged page restarts the
+//! node's whole process, which then keeps the intact rows (`salvage`) and finds the remaining
+//! blocks in the container files. Failing the disk instead would lead operators to replace it,
+//! although all its blocks are intact. redb does not distinguish I/O errors from corruption, so the
+//! storage backend records whether the disk returned an error.
+//!
+//! Rows of blocks, extents and containers also carry a CRC over key and value. A block row has
+//! fixed fields: offset, extent size, length, digest and CRC. A container row is MessagePack, so
+//! that later versions can append fields.
+//!
+//! # Invariants
+//!
+//! * A block's row is written only after its extent has been synced.
+//! * Every extent below a container's `checkpoint_end` is either in the index or the remains of a
+//!   failed write.
 
 mod salvage;
 
@@ -54,7 +60,7 @@ pub(crate) use salvage::is_salvageable;
 
 /// Name of the file that asks the next start to salvage the index.
 pub(crate) const SALVAGE_NOTE_NAME: &str = "index.salvage";
-/// A salvage has helped if no damage is found for this many nanoseconds after it.
+/// A salvage counts as successful if no damage is found for this many nanoseconds after it.
 const SALVAGE_PROVEN_NS: u64 = 600 * 1_000_000_000;
 
 const BLOCK: TableDefinition<'static, (u64, u64), &[u8]> = TableDefinition::new("block");
@@ -93,9 +99,7 @@ impl DiskRow {
 /// The state of a container as stored in the index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContainerRow {
-    /// The replica's generation.
     pub(crate) generation: Generation,
-    /// Its replication type.
     pub(crate) replication: Replication,
     /// Where the next extent would begin.
     pub(crate) next_offset: u64,
@@ -103,7 +107,7 @@ pub(crate) struct ContainerRow {
     pub(crate) checkpoint_end: u64,
     /// The file is filled with zeros up to this offset.
     pub(crate) zeroed_end: u64,
-    /// Whether it takes no more blocks.
+    /// Whether the replica accepts no more blocks.
     pub(crate) is_sealed: bool,
     /// Whether damage was found.
     pub(crate) is_unhealthy: bool,
@@ -119,13 +123,12 @@ pub(crate) struct ContainerRow {
     /// Blocks whose bytes are damaged.
     #[serde(default)]
     pub(crate) damaged_blocks: BTreeSet<LocalId>,
-    /// Blocks that are missing.
     #[serde(default)]
     pub(crate) missing_blocks: BTreeSet<LocalId>,
     /// Whether damage was found beyond `damaged_blocks`.
     #[serde(default)]
     pub(crate) is_damaged: bool,
-    /// Whether more blocks are damaged than `damaged_blocks` can name.
+    /// Whether more blocks are damaged than `damaged_blocks` can hold.
     #[serde(default)]
     pub(crate) has_unlisted_damage: bool,
     /// The wrapping sum of the digests of the live blocks.
@@ -137,13 +140,13 @@ pub(crate) struct ContainerRow {
     /// The rest of the file's header page. None in legacy rows, and if that page was lost.
     #[serde(skip)]
     pub(crate) header: Option<RowHeader>,
-    /// Whether the file is sealed and exactly what the rows say, and nothing waits to be punched. A
-    /// start does not open such a file. This is durably false before the file changes otherwise.
+    /// Whether the file is sealed, matches its rows exactly, and has no pending punches. Startup
+    /// does not open such a file, so this is cleared durably before the file is changed.
     #[serde(skip)]
     pub(crate) is_settled: bool,
 }
 
-/// The fields of a [`ContainerHeader`] that a row has no other use for.
+/// The fields of a [`ContainerHeader`] that are not already in the container's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RowHeader {
     layout: u32,
@@ -153,7 +156,7 @@ pub(crate) struct RowHeader {
 }
 
 impl RowHeader {
-    /// Returns None for a stand-in of a lost header.
+    /// Returns None for the placeholder of a lost header.
     pub(crate) fn of(header: &ContainerHeader) -> Option<Self> {
         let ContainerHeader { layout, is_copy, cluster, salt, .. } = *header;
         (salt != Salt::UNKNOWN).then_some(Self { layout, is_copy, cluster, salt })
@@ -211,8 +214,8 @@ type BlockTable = ReadOnlyTable<(u64, u64), &'static [u8]>;
 
 /// The open index of a disk.
 pub(crate) struct Index {
-    // Dropped before the database.
-    /// The table of blocks as of the last commit, once somebody has looked one up. Opening a table
+    // Declared first, so that it is dropped before the database.
+    /// The block table as of the last commit, cached by the first lookup, because opening a table
     /// costs more than finding a row.
     blocks: Mutex<Option<Arc<BlockTable>>>,
     database: Database,
@@ -221,13 +224,13 @@ pub(crate) struct Index {
     health: Arc<IndexHealth>,
 }
 
-/// What happens about damage to the index of a disk.
+/// Tracks damage to the index of a disk, and decides how to react to it.
 #[derive(Debug)]
 pub(crate) struct IndexHealth {
     disk: Arc<dyn DiskIo>,
     /// Whether a page was found damaged or unreadable.
     is_damaged: AtomicBool,
-    /// Set when the start is through. It is the steady time before which another start would not help.
+    /// Set when startup has finished: the steady-clock time before which a restart would not help.
     restart_from_ns: OnceLock<u64>,
 }
 
@@ -244,7 +247,7 @@ impl IndexHealth {
         self.is_damaged.load(Ordering::Acquire)
     }
 
-    /// Notes that the start is through. From now on damage ends the process.
+    /// Records that startup has finished. From now on, damage terminates the process.
     pub(crate) fn begin_use(&self, was_salvaged: bool) {
         let from_ns = if was_salvaged { steady_ns() + SALVAGE_PROVEN_NS } else { 0 };
         let _ = self.restart_from_ns.set(from_ns);
@@ -256,8 +259,8 @@ impl IndexHealth {
         created.and_then(|_| self.disk.sync_names()).is_ok()
     }
 
-    /// Ends the process if the index is in use. It starts again by itself, unless that has just
-    /// failed to help.
+    /// Records damage. After startup this restarts the process, or aborts it if a recent salvage
+    /// has not helped or a new one cannot be requested.
     pub(crate) fn found_damage(&self, damage: &dyn std::fmt::Display) {
         self.is_damaged.store(true, Ordering::Release);
         let Some(restart_from_ns) = self.restart_from_ns.get() else { return };
@@ -290,8 +293,7 @@ fn prefer_io_error(io_error: &FirstIoError, error: IndexError) -> IndexError {
 /// Changes to commit together.
 #[derive(Default)]
 pub(crate) struct IndexBatch {
-    /// Containers whose rows are removed before anything else, because they describe another file
-    /// than the present one.
+    /// Containers whose rows are removed first, because they describe a different file.
     pub(crate) purge: Vec<ContainerId>,
     /// Blocks that are durable now.
     pub(crate) put_blocks: Vec<(ContainerId, LocalId, Extent)>,
@@ -303,14 +305,14 @@ pub(crate) struct IndexBatch {
     pub(crate) put_pending_punches: Vec<(ContainerId, LocalId, Extent)>,
     /// Extents that were punched, by offset.
     pub(crate) remove_pending_punches: Vec<(ContainerId, u64)>,
-    /// Extents that hold no whole block but have a readable header.
+    /// Extents that have a valid header but no intact block.
     pub(crate) put_quarantined: Vec<(ContainerId, LocalId, Extent)>,
     /// Quarantined extents that are to be punched, by offset.
     pub(crate) remove_quarantined: Vec<(ContainerId, u64)>,
     /// Ids that must never be written again.
     pub(crate) put_deleted: Vec<(ContainerId, LocalId)>,
-    /// A container that was sealed. Its seal refuses all ids, so its `deleted` rows are no longer
-    /// needed.
+    /// A container that was sealed. Its seal rejects all writes, so its `deleted` rows are no
+    /// longer needed.
     pub(crate) clear_deleted: Option<ContainerId>,
     /// A replica to drop: all its rows are removed, and a tombstone is written.
     pub(crate) drop_container: Option<(ContainerId, Generation, UnixMs)>,
@@ -357,8 +359,8 @@ impl Index {
         &self.health
     }
 
-    /// Returns the last commit, to be read from the medium, and the transaction that keeps its
-    /// pages from being reused. That commit must be durable, and the caller holds the index writer.
+    /// Returns the last commit, to be read from the medium, and a transaction that keeps its pages
+    /// from being reused. That commit must be durable, and the caller holds the index writer.
     pub(crate) fn pin(&self) -> Result<(Commit, ReadTransaction), IndexError> {
         let commit = Commit::newest(&self.file, ReadFrom::Medium);
         Ok((
@@ -380,7 +382,8 @@ impl Index {
     /// Commits `batch`, durably if `is_durable`.
     pub(crate) fn commit(&self, batch: &IndexBatch, is_durable: bool) -> Result<(), IndexError> {
         let committed = self.commit_batch(batch, is_durable);
-        // Only now: until the commit was through, a look-up could open the old table again.
+        // Invalidate the cache only after the commit. Before it, a lookup could cache the old table
+        // again.
         *self.blocks.lock() = None;
         committed.map_err(|error| prefer_io_error(&self.io_error, error))
     }
@@ -590,7 +593,7 @@ impl Index {
         Ok(found)
     }
 
-    /// Returns the ids of a container that no write may take.
+    /// Returns the deleted ids of a container, which must not be written again.
     pub(crate) fn deleted_of(&self, container: ContainerId) -> Result<Vec<LocalId>, IndexError> {
         let txn = self.database.begin_read().map_err(fail)?;
         let table = txn.open_table(DELETED).map_err(fail)?;
@@ -761,7 +764,8 @@ impl StorageBackend for IndexBackend {
         let read = self.record_error(self.checks.read(&*self.file, offset, out)).map(|_| ());
         match read.as_ref().map_err(|error| (DamagedPage::behind(error), error)) {
             Err((Some(damage), _)) => self.health.found_damage(&damage),
-            // The disk leaves service. If only a sector is bad, its next start can do without it.
+            // The disk leaves service. If only one sector is bad, the next start can salvage the
+            // rest.
             Err((None, error)) if !is_process_error(error) && offset != 0 => {
                 self.health.note();
             }

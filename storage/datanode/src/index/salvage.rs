@@ -1,17 +1,21 @@
-//! Copies the intact rows of a damaged index to a new one.
+//! Copies the intact rows of a damaged index into a new one.
 //!
-//! Finding the blocks in the container files again takes a day or two for a large disk. So only
-//! containers that may have lost a row are left out, and the start scans these as if there were no
-//! index.
+//! An index can always be rebuilt by scanning all container files, but that takes a day or two on a
+//! large disk. One damaged page usually affects few containers. So the salvage omits only the
+//! containers that may have lost a row, and startup scans those as if there were no index.
 //!
-//! | damaged table | containers that are left out |
+//! | damaged table | omitted containers |
 //! | --- | --- |
-//! | `block` | those whose rows no longer give their count and their sum of digests |
+//! | `block` | those whose rows no longer match their block count and digest sum |
 //! | `container` | those without a row |
-//! | `intent`, `deleted`, `suspect` | those that are not settled, or have quarantined extents |
+//! | `intent`, `deleted`, `suspect` | those without `is_settled`, or with quarantined extents |
 //! | `disk` | one that is being rewritten |
 //!
-//! Invariant: whatever is lost would also be lost with the whole index.
+//! The table `intent` holds pending punches, and `suspect` holds quarantined extents (see
+//! `format::recovery`). `is_settled` marks a sealed file that matches its rows and has no pending
+//! punches.
+//!
+//! Invariant: a salvage loses nothing that a rebuild of the entire index would preserve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,8 +33,9 @@ use super::{
 /// The number of blocks of a container, and the wrapping sum of their digests.
 type BlockTotals = (u64, u64);
 
-/// Returns whether the rows that a walk could not read in a table may be given up. Bytes that
-/// cannot be read may be readable later, so they are given up only if the files hold the same.
+/// Returns whether the rows that a walk could not read in a table may be discarded. A read error
+/// may be transient, so after one they are discarded only if the container files hold the same
+/// information.
 pub(crate) fn is_salvageable(table: &str, error: &io::Error) -> bool {
     // redb's own tables have no name here. A new index makes its own.
     let is_redundant = [BLOCK.name(), CONTAINER.name(), ""].contains(&table);
@@ -60,7 +65,8 @@ impl Index {
         let left_out = batch.purge.len();
         batch.purge.extend(totals.keys());
 
-        // A row that fits no checksum says that the state of a rewrite is unknown.
+        // Write a row with an invalid checksum, which means that the state of any rewrite is
+        // unknown.
         if has_lost(&[DISK.name()]) {
             batch.put_disk_rows.push((DiskRow::Rewrite, Vec::new()));
         }

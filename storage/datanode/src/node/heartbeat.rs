@@ -1,13 +1,17 @@
-//! Reports to SCM and carries out SCM's commands.
+//! Reports to SCM, and executes the commands in its replies.
 //!
-//! Registration carries a full report, heartbeats carry what changed since the last answered one,
-//! and everything again once an hour. Commands name container, generation and SCM's term; one that
-//! does not match is refused, so an old leader or a late message can do no harm. Housekeeping
-//! completes commands that cannot be finished at once.
+//! Registration carries a full report of all replicas. Each heartbeat carries the changes since the
+//! last acknowledged one, and a full report once an hour.
 //!
-//! SCM repeats a command until it is answered, even if the replica is not here. If the replica was
-//! to be dropped, the answer is *dropped*. If it was certainly never created, an empty one is
-//! created. Otherwise the answer is *lost*.
+//! A command can arrive late or come from a deposed SCM leader, and must not then delete a newer
+//! replica. So each command specifies the replica's generation (which copy of the container it is)
+//! and SCM's Raft term, and is rejected if either is stale. `housekeeping` completes the commands
+//! that cannot finish immediately.
+//!
+//! SCM repeats a command until a report shows its outcome, so a command for an absent replica needs
+//! an outcome too. If the replica has a tombstone (a record of its deletion), it is reported as
+//! *dropped*. If it was certainly never created, because no write reached this datanode, an empty
+//! one is created. Otherwise it is reported as *lost*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,7 +44,7 @@ const INTERVAL_MS_RANGE: std::ops::RangeInclusive<u64> = 10..=60_000;
 /// Milliseconds between two full reports: an hour.
 const FULL_REPORT_MS: u64 = 60 * 60 * 1000;
 
-/// Maximum number of answers of SCM whose commands wait. SCM repeats those that do not fit.
+/// Maximum number of SCM replies whose commands are queued. SCM repeats those that do not fit.
 const BATCHES_MAX: usize = 64;
 
 /// Creates the queue between the receipt of a command and its execution. They are separate because
@@ -106,7 +110,7 @@ impl Worker for Heartbeats {
         }
         self.is_failing = result.is_err();
 
-        // If SCM no longer knows this datanode, it registers again at once.
+        // If SCM no longer knows this datanode, register again immediately.
         self.is_registered = result?;
         Ok(Progress { has_more: !self.is_registered, ..Progress::done(1) })
     }
@@ -144,7 +148,7 @@ async fn register(
     // The disk comes first, so that a scrub is not reported before the damage that it found.
     let disks = vec![node.disk_report()];
 
-    // This report is complete, so it covers all changes so far. Later changes are collected anew.
+    // This full report covers all changes so far, so start a new set of changes.
     let changed = node.changes.take();
     let absence_reports = node.absence_reports.lock().clone();
     let mut replicas = node.replica_reports();
@@ -246,7 +250,7 @@ fn enqueue_commands(
     }
 }
 
-/// Carries out SCM's commands, one after the other.
+/// Executes SCM's commands sequentially.
 pub(crate) async fn command_loop(
     node: Arc<DatanodeContext>,
     scm: Arc<dyn ScmService>,
@@ -325,8 +329,8 @@ pub(crate) async fn command_loop(
     }
 }
 
-/// Returns the next command that is no deletion. Deletions that have arrived together are carried out
-/// together, after the other commands that came with them.
+/// Returns the next command that is not a deletion. Deletions that arrived together are executed
+/// here as one batch, after the other commands that came with them.
 async fn next_command(
     node: &Arc<DatanodeContext>,
     queue: &mut mpsc::Receiver<Vec<DatanodeCommand>>,
@@ -354,7 +358,7 @@ async fn next_command(
     }
 }
 
-/// Carries out or refuses orders to delete blocks.
+/// Validates and executes a batch of block deletions.
 fn delete_blocks(node: &DatanodeContext, commands: VecDeque<DatanodeCommand>) {
     let named: BTreeSet<ContainerId> = commands.iter().map(|command| command.container).collect();
     let mut orders = Vec::new();
@@ -403,7 +407,7 @@ impl DatanodeContext {
     }
 }
 
-/// Carries out or refuses one command. Returns whether a task must be started for it.
+/// Executes or rejects one command. Returns whether a task must be started for it.
 fn execute_command(node: &DatanodeContext, command: DatanodeCommand) -> bool {
     let (id, generation) = (command.container, command.generation);
     let mut needs_task = false;
@@ -418,7 +422,8 @@ fn execute_command(node: &DatanodeContext, command: DatanodeCommand) -> bool {
                 needs_task = true;
                 verify::check_blocks(&found, check)
             }
-            // An open container looks healthy without a replica, although this one has live blocks.
+            // The replica is absent although OM lists live blocks. Handle that here, because an
+            // open container without this replica looks healthy to SCM.
             Err(_) if !check.live.is_empty() => {
                 replica_for_command(node, &command).and_then(|found| {
                     found.map_or(Ok(()), |found| verify::check_blocks(&found, check))
@@ -457,7 +462,7 @@ fn execute_command(node: &DatanodeContext, command: DatanodeCommand) -> bool {
     needs_task
 }
 
-/// Returns the replica that a command is for, or None if the command was answered without it.
+/// Returns the replica that a command targets, or None if a report tells SCM why there is none.
 fn replica_for_command(
     node: &DatanodeContext,
     command: &DatanodeCommand,
@@ -471,7 +476,7 @@ fn replica_for_command(
         if !is_same {
             return Err(BlockError::Refused(id, "its replica here is of another generation"));
         }
-        // Otherwise the report on the lost replica is the answer.
+        // If the file is gone, the replica's report already tells SCM that it is lost.
         let has_file = found.state.lock().removed != Some(RemovedFile::Lost);
         return Ok(has_file.then_some(found));
     }
@@ -479,11 +484,11 @@ fn replica_for_command(
     if node.has_tombstone(id, generation) {
         node.report_absence(id, generation, ReplicaCondition::Dropped);
     } else if node.lost.lock().contains_key(&id) || node.copies.report(id).is_some() {
-        // The report on the lost replica or the copy is the answer.
+        // SCM learns the outcome from the report on the lost replica or the copy.
     } else if generation == FIRST_GENERATION && !node.disk.is_failed() {
-        // SCM has logged this replica as a member, and no writer has ever come here. So the replica
-        // is empty, and it lacks no acknowledged block. A copy (a later generation) must have
-        // existed here before it counted.
+        // SCM has assigned this replica here, but no write ever arrived. So an empty replica lacks
+        // no acknowledged block. This does not hold for later generations: a copy must have existed
+        // here before SCM counted it.
         let coded = command.shard.map(|shard| Replication::Coded(shard.code));
         let replication = coded.unwrap_or(Replication::Three);
         return node.create(id, generation, replication, command.shard).map(Some);
@@ -546,8 +551,8 @@ fn admit_copy(node: &DatanodeContext, order: &CopyOrder) -> bool {
             node.report_absence(id, generation, ReplicaCondition::Dropped);
             false
         }
-        // This may be the same copy, named but not in the index. Its report says so; a second one
-        // must not be made.
+        // This may be the same copy, renamed but not indexed. Its report tells SCM, and a second
+        // copy must not be made.
         _ if node.lost.lock().get(&id).is_some_and(|lost| lost.generation >= generation) => false,
         _ => node.copies.admit(order, wire::clock::steady_ns()) == CopyAdmission::Begin,
     }

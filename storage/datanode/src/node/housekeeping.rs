@@ -1,6 +1,5 @@
-//! The workers that look after a datanode's disk and containers.
-//!
-//! Not here: the worker that reports to SCM (`heartbeat`).
+//! The periodic maintenance workers of a datanode. They flush the index, seal closing containers,
+//! punch deleted blocks, and check that the disk still works.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +22,8 @@ const PROBE_MS: u64 = 10_000;
 const HOUSEKEEPING_MS: u64 = 1000;
 /// An idle disk is checked for unflushed blocks this many times less often than a busy one.
 const IDLE_FLUSH_FACTOR: u64 = 5;
-/// The maximum number of rounds between two tests of a slow disk. Each failed test doubles them.
+/// Maximum number of rounds between two tests of a slow disk. The interval doubles after each
+/// failed test.
 const TEST_ROUNDS_MAX: u32 = 300;
 
 /// Wakes the index loop if there is work for it, so that an idle disk's threads sleep.
@@ -117,9 +117,11 @@ fn run_round(node: &DatanodeContext, is_probe_due: bool) {
         if container.disk.is_failed() {
             continue;
         }
-        // A removed file is lost when it is closed, so this cannot wait for the scrub.
+        // An unlinked file is lost as soon as it is closed, so this check cannot wait for the
+        // scrub.
         if is_probe_due && (is_open || container.has_unlinked_file()) {
-            // A disk that fails here says so itself, and after other errors the next probe tells.
+            // A disk failure is logged where it is detected, and the next probe retries after other
+            // errors.
             let _ = container.check_name();
         }
         if is_closing {

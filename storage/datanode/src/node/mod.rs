@@ -39,11 +39,14 @@ pub struct Datanode {
 }
 
 impl Datanode {
-    /// Opens the disk, and recovers it if the last shutdown was not orderly. An empty disk becomes a
-    /// new datanode. Blocking: call it outside the reactor's threads, but inside a runtime.
+    /// Opens the disk, and recovers it unless the last shutdown was clean. An empty disk is
+    /// formatted as a new datanode. Blocking: call it inside a runtime, but not on a reactor
+    /// thread.
     ///
     /// # Errors
-    /// If the disk fails, is in use, or belongs to another cluster or a newer program.
+    /// Fails if the disk has an I/O error, is too full to open, is in use by another process,
+    /// belongs to another cluster, has an unsupported format, or has a missing or damaged identity
+    /// file.
     pub fn open(config: DatanodeConfig, io: Arc<dyn DiskIo>) -> Result<Self, OpenError> {
         let changes = Arc::new(ChangedContainers::default());
         let opened = open_disk(&config, io, &changes, wire::clock::now_ms())?;
@@ -91,8 +94,8 @@ impl Datanode {
         DatanodeAddress { id: self.node.id, address: self.node.config.address.clone() }
     }
 
-    /// Waits until SCM has registered the datanode. Before that it has no token keys and refuses
-    /// every call.
+    /// Waits until SCM has registered the datanode. Until then it has no token keys and rejects
+    /// every block request.
     pub async fn wait_registered(&self) {
         let mut is_registered = self.node.is_registered.subscribe();
         // This fails only if the sender was dropped, and `self` holds the node that owns it.
@@ -104,7 +107,7 @@ impl Datanode {
         *self.node.is_registered.borrow()
     }
 
-    /// Returns whether its disk is out of service.
+    /// Returns whether its disk is out of service for writes.
     pub fn has_failed(&self) -> bool {
         self.node.disk.is_failed()
     }
@@ -114,23 +117,23 @@ impl Datanode {
         self.node.disk.load.is_busy()
     }
 
-    /// Returns whether its disk cannot even be read.
+    /// Returns whether its disk is out of service for reads too.
     pub fn is_gone(&self) -> bool {
         self.node.disk.is_gone()
     }
 
-    /// Ends all writes to its disk. Sealed replicas are still read.
+    /// Takes its disk out of service for writes, and logs `why`. Sealed replicas stay readable.
     pub fn stop_writing(&self, why: &str) {
         self.node.disk.fail("watch the disk", &why);
     }
 
-    /// Takes its disk out of service, also for reads, without touching it.
+    /// Takes its disk out of service for reads and writes, and logs `why`. Performs no I/O.
     pub fn fail_disk(&self, why: &str) {
         self.node.disk.lose("watch the disk", &why);
     }
 
-    /// Shuts down in order: writes under way finish or fail, and the index is durable. The next
-    /// start need not recover.
+    /// Shuts down cleanly: writes in progress finish or fail, and the index is made durable, so
+    /// that the next start needs no recovery.
     pub async fn shutdown(&self) {
         let node = self.node.clone();
         if node.is_stopping.swap(true, Ordering::SeqCst) {

@@ -1,5 +1,5 @@
-//! The datanode's service for its callers: checks tokens, finds or creates containers, writes and
-//! reads blocks.
+//! The datanode's block service: verifies the token of each request, finds or creates the
+//! container, and writes, reads or sends its blocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ use crate::error::BlockError;
 use crate::node::Datanode;
 use crate::replication::fetch;
 
-/// How long a datanode that has just started waits for its token keys before it refuses callers. It
-/// registers within a heartbeat, and writers wait one second for a datanode.
+/// How long a datanode that has just started waits for its token keys before it rejects a request.
+/// It registers within one heartbeat, and writers wait one second for a datanode.
 const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[async_trait]
@@ -59,8 +59,8 @@ impl DatanodeService for Datanode {
             return Err(BlockError::Stopping.into());
         }
 
-        // A disk without work would look healthy although it hangs. A writer could then blame the one
-        // disk that has work for a pause of all.
+        // Give an idle disk some work, or it would look healthy even if it hung. When all disks
+        // pause, a writer would then blame the only one that has work.
         if let Some(wait) = self.node.disk.load.begin_wait_if_idle() {
             let disk = self.node.disk.clone();
             let probe = move || disk.probe();

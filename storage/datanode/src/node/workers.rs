@@ -12,8 +12,9 @@ use crate::rewrite::Rewriter;
 use crate::scanner::scrub::Scrub;
 
 impl Datanode {
-    /// Starts the loops that report to SCM, carry out its commands and do housekeeping. Replicas
-    /// are copied from `datanodes`. Call it once, inside a runtime.
+    /// Starts the workers: heartbeats, SCM's commands, housekeeping, index flushes, the scrub and
+    /// rewrites. Copies and repairs reach their sources through `datanodes`. Call it once, inside a
+    /// runtime.
     pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
         let (commands, queue) = heartbeat::commands();
         let (node, workers) = (&self.node, &self.node.config.workers);

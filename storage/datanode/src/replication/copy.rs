@@ -1,30 +1,30 @@
-//! Copies a replica from another datanode: receives it, writes it, reads it back and takes it into
-//! service.
+//! Copies a replica from another datanode.
+//!
+//! SCM may delete another replica as soon as the copy is reported, so an incomplete or corrupt copy
+//! must never be mistaken for a replica, even after a crash:
 //!
 //! ```text
-//! ordered -> waiting for a free slot -> receiving into <id>.copy -> synced -> read back -> sealed
-//!         -> renamed to <id>.container -> in the index, reported as CopyVerified
+//! wait for a slot -> receive into <id>.copy -> sync -> read back -> seal
+//!     -> rename to <id>.container -> add to the index -> report as CopyVerified
 //! ```
 //!
-//! A copy's extents lie side by side in the order of their block ids, with the chunk CRCs of the
-//! first writer. It is served only once it has its final name; before that, a restart removes it.
-//! The file is sealed before it is renamed, so a copy with its final name is verified, even if a
-//! crash kept its rows out of the index: then the next start reads the whole file. The seal stores
-//! the deletion number that the copy inherits.
+//! The rename is the commit point. After a crash before it, startup removes the file. After a crash
+//! between the rename and the index commit, the file is known to be verified, and startup scans it
+//! to rebuild its rows. The seal, a page that closes the file to new blocks, stores the number of
+//! the last deletion transaction that the source had applied, so that number is recovered too.
 //!
-//! A copy takes what is intact of its one source. It records blocks with skipped chunks as damaged,
-//! and a repair then gets all that it lacks from the other replicas (`repair`).
+//! The copy's extents are contiguous and ordered by block id, and keep the chunk CRCs of the
+//! original writer. A copy has only one source, which skips any chunks that are damaged there. The
+//! copy records those blocks as damaged, and a later `repair` fetches the rest from other replicas.
 //!
 //! Invariants:
-//! * A copy becomes a replica only after it was read back from the medium and matched the source's
-//!   digests.
-//! * An older replica of the container stays until the new one is verified and durably has its
-//!   final name. It is not replaced if it has a chunk that the source skipped.
-//! * A copy that fails before its file has the final name leaves nothing behind but a report to
-//!   SCM.
+//! * A copy becomes a replica only after it has been read back from the medium and has matched the
+//!   source's digests.
+//! * An older local replica of the container stays until the new one is verified and durably
+//!   renamed. It is not replaced if it has an intact chunk that the source skipped.
+//! * A copy that fails before the rename leaves nothing behind but a report to SCM.
 //!
-//! Not here: the file (`copy_file`), the sending end (`fetch`), the blocks of a shard (`shard`),
-//! when to copy what (SCM).
+//! `copy_file` writes the file, and `fetch` is the sending side.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ use crate::metrics;
 use crate::replication::copy_file::CopyFile;
 use crate::replication::source::{next, open_source};
 
-/// Runs the `work` of an order that `CopyRegistry::admit` accepted, which returns its bytes.
+/// Runs an order that `CopyRegistry::admit` accepted. `work` returns the number of bytes copied.
 pub(crate) async fn run(
     node: &DatanodeContext,
     container: ContainerId,

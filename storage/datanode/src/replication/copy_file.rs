@@ -108,7 +108,7 @@ pub(crate) struct CopyFile {
     is_named: bool,
 }
 
-/// A block that is arriving.
+/// The block that is being received.
 struct IncomingBlock {
     header: ExtentHeader,
     offset: u64,
@@ -119,7 +119,7 @@ struct IncomingBlock {
 }
 
 impl CopyFile {
-    /// Begins the file of a replica with the size and the deletion number of `head`.
+    /// Creates the file for a replica with the size and the deletion number of `head`.
     pub(crate) async fn begin(
         node: &Arc<DatanodeContext>,
         order: &CopyOrder,
@@ -130,7 +130,7 @@ impl CopyFile {
         created.await.map_err(|_| BlockError::Stopping)?
     }
 
-    /// Writes what has arrived if that is enough for a write, and keeps to the bandwidth limit.
+    /// Writes the buffer if it is full enough, and enforces the bandwidth limit.
     pub(crate) async fn write_if_full(mut self: Box<Self>) -> Result<Box<Self>, BlockError> {
         if self.buffer.len() < WRITE_BYTES {
             return Ok(self);
@@ -153,7 +153,7 @@ impl CopyFile {
         Ok(copy)
     }
 
-    /// Verifies the copy and takes it into service. Returns the number of its bytes.
+    /// Verifies the copy and puts it into service. Returns the number of bytes received.
     pub(crate) async fn complete(self: Box<Self>) -> Result<u64, BlockError> {
         let bytes = self.received;
         let finished = task::spawn_blocking(move || self.finish());
@@ -230,7 +230,7 @@ impl CopyFile {
         self.header.container
     }
 
-    /// Takes the next piece. Returns false after the last one.
+    /// Consumes the next message of the source's stream. Returns false after the last one.
     pub(crate) fn take(&mut self, piece: ReplicaPiece) -> Result<bool, BlockError> {
         match piece {
             ReplicaPiece::Head { .. } => Err(BlockError::Invalid("a replica has one head")),
@@ -267,7 +267,7 @@ impl CopyFile {
         self.append(&run.data, &run.crcs)
     }
 
-    /// Leaves a block out, also if its extent was begun. The next extent overwrites that.
+    /// Omits a block, even if its extent was already started. The next extent overwrites that part.
     pub(crate) fn skip_block(&mut self, local: LocalId) {
         if let Some(begun) = self.current.take() {
             self.buffer.truncate(begun.offset.saturating_sub(self.position) as usize);
@@ -386,7 +386,7 @@ impl CopyFile {
         Ok(())
     }
 
-    /// Writes the whole pages in the buffer.
+    /// Writes the complete pages in the buffer.
     fn write_pages(&mut self) -> Result<(), BlockError> {
         self.disk.check(self.id())?;
         let whole = self.buffer.len() - self.buffer.len() % PAGE_BYTES as usize;
@@ -398,8 +398,8 @@ impl CopyFile {
         Ok(())
     }
 
-    /// Completes a copy that was fully received: makes it durable, reads it back, seals it and
-    /// takes it into service.
+    /// Completes a copy that was fully received: syncs it, reads it back, seals it and puts it into
+    /// service.
     fn finish(mut self) -> Result<(), BlockError> {
         self.write_pages()?;
         let (id, end) = (self.id(), self.position);
@@ -476,8 +476,8 @@ impl CopyFile {
         Ok(())
     }
 
-    /// Fails if the replica that this copy would replace has a chunk that the source skipped. The
-    /// source has then been damaged since SCM had it read back.
+    /// Fails if the replica that this copy would replace has an intact chunk that the source
+    /// skipped. That means the source was damaged after SCM had it verified.
     fn check_older(&self) -> Result<(), BlockError> {
         let Some(older) = self.node.containers.read().get(&self.id()).cloned() else {
             return Ok(());
@@ -509,8 +509,8 @@ impl CopyFile {
             }
         };
 
-        // Under this lock no deletion punches holes into the older replica, whose file could be the
-        // copy's by then.
+        // The lock keeps deletions from punching the older replica, whose file name may refer to
+        // the copy by then.
         let _writer = disk.index_writer.lock();
         mark(true);
         let renamed = disk.unsettle(id).and_then(|()| {
@@ -558,7 +558,8 @@ impl CopyFile {
         for local in self.lost_chunks.keys() {
             state.add_damaged(*local);
         }
-        // A copy finds what it lacks by comparing sums of digests, which shards cannot do.
+        // SCM detects the missing blocks of a copy by comparing digest sums between replicas.
+        // Shards have different digests, so record their missing blocks here.
         for local in self.skipped.iter().filter(|_| self.header.shard.is_some()) {
             state.add_missing(*local);
         }
@@ -572,9 +573,8 @@ impl CopyFile {
         ));
 
         if let Err(error) = named.and_then(|()| add_to_index(&container, &extents)) {
-            // The file is complete and has its name, so the next start will find it. Until then,
-            // the entry in `lost` prevents a second replica beside it and makes SCM have it
-            // dropped.
+            // The file is complete and renamed, so the next start will find it. Until then, the
+            // entry in `lost` prevents a second replica and makes SCM order a drop.
             let mut report = container.report();
             (report.condition, report.is_unhealthy) = (ReplicaCondition::Lost, true);
             node.lost.lock().insert(id, report);

@@ -1,19 +1,19 @@
-//! Sends a replica, or a part of it, to another datanode for a copy or a repair.
+//! Sends a replica, or a part of it, to another datanode for a copy, a repair or a shard build.
 //!
-//! The deletion number and the list of blocks are read together under the lock that deletions
-//! commit under, so the list is exactly the state after that deletion. Nothing is punched while the
-//! replica is sent, so all listed blocks stay readable even if they are deleted meanwhile. Then the
-//! copy has extra blocks and a lower number, and SCM sends it the deletion again.
+//! Deletions continue during a transfer, so the receiver needs a consistent view. If it were told
+//! that deletion transaction 7 is applied but received a block that 7 deletes, it would keep a
+//! deleted block. So the transaction number and the list of blocks are read together, under the
+//! lock that deletions commit under. Nothing is punched during the transfer, so all listed blocks
+//! stay readable. If some are deleted meanwhile, the copy has extra blocks and a lower number, and
+//! SCM sends it those deletions again.
 //!
 //! Blocks are read in batches on blocking threads, one batch ahead of the receiver. A stalled
-//! receiver therefore occupies two batches of memory but no thread.
+//! receiver therefore holds two batches of memory but no thread.
 //!
 //! Invariants:
-//! * Only a sealed replica is sent, because blocks are still being added to an open one.
-//! * Every chunk is checked before it is sent. Damage is recorded and skipped, so that it does not
-//!   keep the rest from being copied.
-//!
-//! Not here: the receiving ends (`copy`, `repair`).
+//! * Only a sealed replica is sent, because an open one is still receiving blocks.
+//! * Every chunk is verified before it is sent. Damaged chunks are recorded and skipped, so that
+//!   the rest can still be copied.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -35,15 +35,15 @@ use crate::disk::container::Container;
 use crate::error::BlockError;
 use crate::format::extent::Extent;
 
-/// Maximum number of replicas sent at once, for each disk. Each keeps its list of blocks in memory:
-/// 50 MB if all blocks are small.
+/// Maximum number of replicas that one disk sends concurrently. Each keeps its list of blocks in
+/// memory: 50 MB if all blocks are small.
 pub(crate) const FETCHES_MAX: usize = 4;
 /// Number of data bytes after which a batch ends.
 const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of pieces in a batch.
 const BATCH_PIECES: usize = 512;
 
-/// Answers a request for a replica. The caller has checked its token.
+/// Serves a request for a replica. The caller has checked its token.
 pub(crate) async fn fetch(
     node: &Arc<DatanodeContext>,
     request: FetchReplica,
@@ -272,7 +272,7 @@ impl OutgoingBlock {
     }
 }
 
-/// Records damage to a block, unless it has no row. A write that a crash cut off is no damage.
+/// Records damage to a block, unless it has no row. A write that a crash interrupted is not damage.
 fn record_damage(container: &Arc<Container>, local: LocalId, stored: &StoredBlock) {
     if stored.indexed.is_some() {
         container.record_damaged_block(local, "it cannot be sent completely");

@@ -1,12 +1,18 @@
-//! Computes what one shard stores of a block, from replicas or from the shards of any code.
+//! Computes one *piece*: the part of a block that one shard of an erasure-coded container stores.
 //!
-//! A data piece is a range of the block. A parity piece is computed from the same rows of all data
-//! pieces, unless a source holds that very piece.
+//! With a k+m code, a block is cut into k data pieces, and m parity pieces are computed from them
+//! (`client::stripe`). A data piece is a byte range of the block, so it is simply read. Each byte
+//! of a parity piece is a Reed-Solomon combination of the bytes at the same offset, or *row*, of
+//! all data pieces. Parity is read instead of computed if a source holds that very piece. The
+//! sources can be replicas or the shards of any code: `client::block_reader` reads and decodes
+//! either.
 //!
-//! Invariant: every input has the CRC that the gateway computed. Parity is decoded again after its
-//! own CRCs were computed, so a fault in between cannot leave wrong parity with right CRCs.
+//! Each piece is followed by the block's *descriptor*: its length, digest and chunk CRCs.
 //!
-//! Not here: which pieces are wanted, and where they are written (`shard`, `repair`).
+//! Inputs are verified against the CRCs that the gateway computed, but new parity has no such
+//! reference. A bit flip between encoding and checksumming would store wrong parity with valid
+//! CRCs, which would be noticed only when the parity is needed. So after the CRCs are computed, the
+//! first data piece is decoded from the new parity and compared with the original.
 
 use std::ops::Range;
 
@@ -42,8 +48,8 @@ pub(crate) struct PieceBuilder {
 }
 
 impl PieceBuilder {
-    /// Asks the sources for a block's descriptor. Only one that has done the deletion transaction
-    /// `deletion_done` may supply it.
+    /// Fetches a block's descriptor from a source that has applied at least the deletion
+    /// transaction `deletion_done`.
     pub(crate) async fn open(
         sources: &BlockSources,
         shard: Shard,
@@ -75,8 +81,8 @@ impl PieceBuilder {
         (0..chunk_count(self.stored_bytes())).step_by(RUN_CHUNKS as usize)
     }
 
-    /// Returns the run that begins with the chunk `first`. Several are computed at once, so that
-    /// the sources together are asked for one long read.
+    /// Returns the run that starts with the chunk `first`. Several runs are computed together and
+    /// cached, so that the sources see long reads.
     pub(crate) async fn run(&mut self, first: u64) -> Result<ChunkRun, Failure> {
         let has_run = |(start, all): &(u64, ChunkRun)| {
             (*start..start + all.crcs.len() as u64).contains(&first)
@@ -101,7 +107,8 @@ impl PieceBuilder {
         self.compute(number..number + 1).await
     }
 
-    /// Computes all of the piece, and returns the chunk list with which `stored` holds it.
+    /// Computes the entire piece, and returns the chunk list that it has when stored as block
+    /// `stored`.
     pub(crate) async fn chunk_list(&mut self, stored: BlockId) -> Result<ChunkList, Failure> {
         let mut crcs = Vec::new();
         for first in self.runs() {
@@ -202,7 +209,7 @@ async fn descriptor_at(
     local: LocalId,
     deletion_done: u64,
 ) -> Result<Option<Descriptor>, Failure> {
-    // The answer has the length and all CRCs of what the source stores, and no data.
+    // An empty chunk range returns the length and all CRCs of what the source stores, but no data.
     let request = FetchReplica {
         container: sources.stored_block(local).container,
         generation: replica.generation,

@@ -1,16 +1,38 @@
-//! Builds a shard of a coded container. Its file is written, verified and named like a copy's.
+//! Builds one shard of an erasure-coded container.
 //!
-//! The sources are of one of two kinds:
+//! With a k+m code, a container is stored as k+m *shards* on different disks. Each shard is a
+//! container file that holds one *piece* of every block, and any k pieces suffice to decode the
+//! block. SCM orders a shard to be built in two situations:
 //!
-//! * *Conversion*: the replicas or shards of another container, which SCM deletes afterwards. Every
-//!   block of which any source has anything must be read whole, or the shard fails.
-//! * *Reconstruction*: the other shards of the same container. A block that cannot be decoded is
-//!   recorded as missing, because it may be deleted or may never have been committed.
+//! * *Conversion*: the sources are the replicas or shards of another container, which SCM deletes
+//!   afterwards.
+//! * *Reconstruction*: a shard was lost, and the sources are the other shards of the same
+//!   container.
 //!
-//! Invariant: the blocks are those of the sources and not those of OM, because a block may be
-//! committed after its container was coded.
+//! Each target datanode builds its own shard, independently of the others:
 //!
-//! Not here: computing a piece (`piece`), the file (`copy_file`).
+//! 1. Ask the sources for their block ids, and take the union.
+//! 2. For each block, read from the sources and compute this shard's piece (`piece`).
+//! 3. Write, verify and install the file exactly like a copied replica (`copy_file`).
+//!
+//! For example, a conversion to a 4+2 code has six targets. Of an 8 MiB block, four of them each
+//! read and store one 2 MiB quarter. The other two read all 8 MiB and store 2 MiB of parity. The
+//! assignment of pieces to shards rotates with the block id, so all shards hold both data and
+//! parity.
+//!
+//! # Which blocks a shard holds
+//!
+//! The list comes from the sources and not from OM. A slow upload may commit its key after the
+//! container has been converted, and a shard built from OM's list would lack its blocks.
+//!
+//! The two situations treat an unreadable block differently:
+//!
+//! * A conversion fails, because deleting the sources would destroy what is left of the block. For
+//!   the same reason, every source must list its blocks, and a block that exists only as a
+//!   quarantined extent (see `format::recovery`) also fails the conversion.
+//! * A reconstruction records the block as missing and continues. The block may have been deleted,
+//!   or its write may have reached too few shards and never been committed to OM. Failing would
+//!   leave all other blocks without the redundancy of this shard.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,13 +54,13 @@ use crate::replication::copy_file::CopyFile;
 use crate::replication::piece::PieceBuilder;
 use crate::replication::source::{SourceSummary, next, open_source};
 
-/// How often a source is asked for its blocks. It sends few lists at once, and all targets of a
-/// conversion ask at the same time.
+/// Maximum number of attempts to get a source's block list. A source sends only a few lists
+/// concurrently, and all targets of a conversion ask at the same time.
 const LIST_ATTEMPTS: u32 = 8;
 /// The pause between these attempts.
 const LIST_PAUSE: Duration = Duration::from_millis(250);
 
-/// Builds the shard and takes it into service. Returns the number of its bytes.
+/// Builds the shard and puts it into service. Returns the number of bytes that it stores.
 pub(crate) async fn build(
     node: &Arc<DatanodeContext>,
     datanodes: Arc<Datanodes>,
@@ -55,8 +77,8 @@ pub(crate) async fn build(
     };
     let is_conversion = location.coded.is_none_or(|coded| coded.container != id);
 
-    // Find the blocks, and about how much space their pieces take. Every shard lists every block,
-    // so one that fails must not hold up a reconstruction.
+    // List the blocks, and estimate the size of their pieces. Every shard lists every block, so a
+    // reconstruction can tolerate sources that fail.
     let lists = if is_conversion { usize::MAX } else { shard.code.data().into() };
     let (blocks, mut head) = list_blocks(&sources, FetchScope::BlockIds, lists).await?;
     if is_conversion {
@@ -105,9 +127,9 @@ async fn add_piece(
     Ok((copy, Ok(())))
 }
 
-/// Returns the ids that any source lists. The summary has their number, the most bytes of a source,
-/// and the lowest deletion number, so that the shard is sent every deletion that it may lack.
-/// Sources may fail if `lists_min` others answer.
+/// Returns the union of the sources' block ids. The summary has the number of ids, the size of the
+/// largest source, and the lowest deletion number, so that SCM resends every deletion that the
+/// shard may lack. Sources may fail as long as `lists_min` of them respond.
 async fn list_blocks(
     sources: &BlockSources,
     scope: FetchScope,

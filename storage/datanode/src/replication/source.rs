@@ -1,7 +1,5 @@
-//! Fetches from another datanode's replica, for a copy or a repair, and waits no longer than a
-//! timeout for each piece.
-//!
-//! Not here: the sending end (`fetch`).
+//! The client side of `fetch`: streams data from another datanode's replica, with a timeout for
+//! each message.
 
 use futures_util::StreamExt;
 use rpc::service::{Datanodes, ReplicaStream};
@@ -21,7 +19,8 @@ pub(crate) struct SourceSummary {
     pub(crate) used_bytes: u64,
 }
 
-/// Sends `request` to `source`. Returns the head of the answer and the pieces after it.
+/// Sends `request` to `source`. Returns the summary at the head of the response, and the rest of
+/// the stream.
 pub(crate) async fn open_source(
     datanodes: &Datanodes,
     source: &DatanodeAddress,

@@ -1,9 +1,8 @@
-//! Tells SCM which blocks of a replica OM did not list as live.
+//! Finds possible orphans: the blocks of a replica that are not in OM's list of live blocks.
 //!
-//! These blocks are only candidates for deletion. Nothing is deleted here, because OM's list is
-//! older than the replica.
-//!
-//! Not here: listed blocks that are missing (`verify`), deciding what is an orphan (OM).
+//! They are reported to SCM, and OM decides which of them are orphans. Nothing is deleted here,
+//! because the list is older than the replica, and OM may have committed a key with the block
+//! since. The opposite check, for live blocks that are missing, is in `verify`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +18,13 @@ use wire::storage::reconcile::{UNLISTED_BLOCKS_MAX, UnlistedBlocks};
 use crate::disk::container::Container;
 use crate::error::BlockError;
 
-/// Maximum number of attempts to deliver a page. SCM refuses pages while OM is behind.
+/// Maximum number of attempts to deliver a page. SCM rejects pages while OM has a backlog.
 const ATTEMPTS_MAX: u32 = 30;
 /// The pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Answers a list of live blocks. After a failure the next list finds the same blocks again.
+/// Reports the blocks that are not in a list of live blocks. After a failure, the check of the next
+/// list finds them again.
 pub(crate) async fn report_unlisted(
     datanode: DatanodeId,
     replica: Arc<Container>,

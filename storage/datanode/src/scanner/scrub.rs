@@ -1,24 +1,25 @@
-//! The scrub reads every block of each disk from the medium, so that damage is found while other
-//! replicas can still repair it.
+//! The scrub: periodically reads every block from the medium, so that corruption is found while
+//! other replicas can still repair it.
 //!
-//! A *pass* visits the replicas of a disk in the order of their ids, and their extents in file
-//! order. At its end it walks the index. It begins half a period after the last one began, or when
-//! an operator has asked for it. A request waits for the pass under way, so that frequent requests
-//! cannot keep the end of a disk from being read.
+//! A *pass* visits the replicas of a disk in id order and their extents in file order, and finally
+//! verifies the index. Its position is saved, so it resumes after a restart. A pass starts half a
+//! period (`scrub_period_ms`) after the previous one started, or on an operator's request. A
+//! request does not restart a pass in progress, or frequent requests would keep the end of the disk
+//! from ever being read.
 //!
-//! A disk without clients is read at full speed. Otherwise the scrub takes a small share of the
-//! disk's time, but never less than it needs to keep the period.
+//! An idle disk is read at full speed. While there are clients, the scrub uses 0.5% of the disk's
+//! time, or more if that is needed to finish within the period.
 //!
-//! The scrub pins nothing and holds no lock while it reads. A block that is deleted or moved
-//! meanwhile may look damaged, so damage counts only if the index still has the same extent.
+//! The scrub holds no lock while it reads, and does not delay hole punching. A block that is
+//! deleted or repaired concurrently may therefore look corrupt, so damage is recorded only if the
+//! index still has the same extent afterwards.
 //!
 //! Invariants:
-//! * A position is never durable before the damage that was found below it.
-//! * Bad sectors that the scrub meets do not count towards taking the disk out of service.
-//! * The scrub writes to a container file only to restore its header page or its seal.
-//!
-//! Not here: checking one extent (`extent_check`), the saved progress (`scrub_history`), repairing
-//! blocks (`repair`).
+//! * A position never becomes durable before the damage that was found below it.
+//! * Bad sectors that the scrub finds in container files do not count towards the disk's error
+//!   limit.
+//! * The scrub writes to a container file only to restore its header page or its seal. Blocks are
+//!   repaired by `replication::repair`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -50,19 +51,21 @@ use crate::index::{DiskRow, IndexBatch, IndexError, is_salvageable};
 use crate::metrics;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The longest rest of the worker in nanoseconds. It notices a request or an idle disk this late.
+/// The worker's longest sleep in nanoseconds, and so its delay in noticing a request or an idle
+/// disk.
 const REST_NS_MAX: u64 = SECOND_NS / 2;
 /// A disk counts as idle after this many nanoseconds without a client.
 const IDLE_NS: u64 = SECOND_NS;
-/// Beside clients, the scrub takes one part in this many of the disk's time. So it delays fewer
+/// While there are clients, the scrub uses the disk's time divided by this. It then delays fewer
 /// than one request in a hundred.
 const BUSY_SHARE: u64 = 200;
 /// The percentage of the period that a pass takes at the minimum rate. Passes begin half a period
 /// apart, so a tenth of the period is left for restarts.
 const PASS_PERCENT: u64 = 40;
-/// A turn ends after this many nanoseconds, because a pause or a shutdown waits for it.
+/// Maximum duration of an iteration in nanoseconds, because a pause or a shutdown must wait for it.
 const TURN_NS_MAX: u64 = SECOND_NS / 10;
-/// Maximum number of steps on one disk in a turn. No time passes during a turn in the simulator.
+/// Maximum number of steps in an iteration. Needed for the simulator, where no time passes during
+/// one.
 const TURN_STEPS_MAX: usize = 64;
 /// The position is saved after this many checked bytes, which a crash makes the scrub read again.
 const SAVE_BYTES: u64 = 64 << 20;
@@ -137,7 +140,7 @@ impl Worker for Scrub {
 /// Decides when a disk is read next. Times are on the steady clock.
 #[derive(Debug, Default)]
 struct ScrubThrottle {
-    /// Bytes per second that keep the period.
+    /// The rate in bytes per second that is needed to finish within the period.
     minimum_rate: u64,
     /// From when the disk counts as idle.
     idle_at_ns: u64,
@@ -145,7 +148,7 @@ struct ScrubThrottle {
     share_at_ns: u64,
     /// When the minimum rate requires the next read.
     minimum_at_ns: u64,
-    /// The end of the rest after an error.
+    /// The end of the delay after an error.
     retry_at_ns: u64,
 }
 
@@ -158,18 +161,17 @@ impl ScrubThrottle {
     fn record(&mut self, bytes: u64, time_ns: Range<u64>) {
         self.share_at_ns = time_ns.start + (time_ns.end - time_ns.start) * BUSY_SHARE;
 
-        // A late wake-up is made up for, but a long pause is not. Reading ahead of the schedule
-        // earns no rest.
+        // Catch up after a late wake-up, but not after a long pause. Being ahead of schedule earns
+        // no credit.
         let from_ns =
             self.minimum_at_ns.clamp(time_ns.start.saturating_sub(SECOND_NS), time_ns.start);
         self.minimum_at_ns = from_ns + bytes * SECOND_NS / self.minimum_rate.max(1);
     }
 }
 
-/// The scrub of one disk.
 struct DiskScrub {
     disk: Arc<Disk>,
-    /// The present progress. The disk's scrub history has what was saved.
+    /// The current progress. The disk's scrub history has the last saved one.
     record: ScrubRecord,
     saved_at_ns: u64,
     replica: Option<ReplicaScrub>,
@@ -203,7 +205,7 @@ impl DiskScrub {
         }
     }
 
-    /// Returns whether a pass must begin, or the running one may go on now.
+    /// Returns whether a new pass is due, or the running one may continue now.
     fn has_work(&mut self, node: &DatanodeContext) -> bool {
         let wait_ns = self.wait_ns();
         match self.record.running {
@@ -217,8 +219,8 @@ impl DiskScrub {
         let Some(last) = self.record.completed else { return true };
         let (request, now_ms) = (node.scrub_request.load(Ordering::Relaxed), clock::now_ms());
 
-        // Any other request is a new one, because the numbers of a restored SCM may go back. A pass
-        // with a date in the future has an unknown age.
+        // Any different request number is new, because the numbers can go backwards when SCM is
+        // restored. A pass dated in the future has an unknown age.
         (request != 0 && request != last.request)
             || now_ms.saturating_sub(last.started_ms) >= node.config.scrub_period_ms / 2
             || last.started_ms.saturating_sub(now_ms) > CLOCK_SKEW_MS
@@ -233,8 +235,8 @@ impl DiskScrub {
         self.throttle.next_read_ns().saturating_sub(now_ns)
     }
 
-    /// Reads for as long as the throttle and the limits of a turn allow. Returns the number of
-    /// bytes. Blocking.
+    /// Reads for as long as the throttle and the limits of an iteration allow. Returns the number
+    /// of bytes. Blocking.
     fn turn(&mut self, node: &DatanodeContext) -> Result<u64, BlockError> {
         let turn_end_ns = clock::steady_ns() + TURN_NS_MAX;
         if self.record.running.is_none() {
@@ -283,7 +285,7 @@ impl DiskScrub {
             ScrubThrottle { idle_at_ns: self.throttle.idle_at_ns, ..Default::default() };
     }
 
-    /// Returns the bytes per second at which a pass over the disk keeps the period.
+    /// Returns the rate in bytes per second that a pass needs to finish within the period.
     fn minimum_rate(&self, node: &DatanodeContext) -> u64 {
         let containers = node.all_containers();
         let to_read = containers.iter().map(|container| {
@@ -312,7 +314,7 @@ impl DiskScrub {
         let put_disk_rows = vec![DiskRow::Scrub.with(&self.record)];
         let batch = IndexBatch { put_disk_rows, ..IndexBatch::default() };
         match self.disk.flush_index_with(batch, true, &[]) {
-            // A full disk is scrubbed all the same. After a restart it continues further back.
+            // Scrub a full disk anyway. After a restart it resumes from an earlier position.
             Ok(()) | Err(BlockError::DiskFull) => {}
             Err(error) => return Err(error),
         }
@@ -347,7 +349,8 @@ impl DiskScrub {
         Ok(bytes)
     }
 
-    /// Lists the extents at the position, or turns to the index if no replica is left.
+    /// Lists the extents at the current position, or schedules the index check if no replica is
+    /// left.
     fn list_next(&mut self, node: &DatanodeContext) -> Result<u64, BlockError> {
         let (id, offset) = self.record.position;
         let next = {
@@ -496,7 +499,8 @@ impl ReplicaScrub {
     }
 }
 
-/// Reads every page of the index from the medium. Damage ends the process, whose next start mends it.
+/// Reads every page of the index from the medium. Damage restarts the process, which then salvages
+/// the index.
 async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
     let (share, own) = (ScanShare::default(), disk.clone());
     let begun = share.step(ScanSpeed::Background, move |_| {
@@ -510,7 +514,8 @@ async fn check_index(disk: &Arc<Disk>) -> Result<(), Failure> {
     // No commit can be pinned on a full disk.
     let mut next = Some(begun.await??);
 
-    // Meanwhile each change of the index takes new space, which deletions on a full disk need.
+    // While the commit is pinned, every index change allocates new pages. Abort if the free space
+    // halves, because deletions on a full disk need it.
     let mut free_min = None;
     while let Some((mut walk, view)) = next {
         let own = disk.clone();
@@ -593,8 +598,8 @@ fn record_if_live(
     Ok(is_live)
 }
 
-/// Handles a failed read of the index. Repeated ones take the disk out of service, because the pass
-/// cannot go on.
+/// Handles a failed read of the index. It counts towards the disk's error limit, because the pass
+/// cannot continue.
 fn index_failed(disk: &Disk, error: &IndexError) -> BlockError {
     disk.read_failed("read the index", std::io::Error::other(error.to_string()))
 }
@@ -609,7 +614,7 @@ fn check_first_pages(container: &Arc<Container>) -> Result<(), BlockError> {
 
     let page = header.encode();
     let found = read(container, 0..PAGE_BYTES)?;
-    // Another valid header may be all that is known of somebody's file.
+    // Never overwrite a different valid header. It may be the only record of what the file is.
     if found.as_deref().and_then(ContainerHeader::decode).is_some_and(|found| found != *header) {
         container.record_damage("its file does not match the index");
         return Ok(());

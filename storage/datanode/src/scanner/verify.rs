@@ -1,15 +1,15 @@
-//! Checks blocks without a client's request, so that damaged and missing blocks are found before
-//! they are needed.
+//! Checks specific blocks on request, so that damaged and missing blocks are found before a client
+//! needs them.
 //!
-//! * [`read_back`] reads every byte of a block from its disk, past the page cache.
-//! * [`check_blocks`] checks that all blocks that OM lists as live are here. Missing ones are named
-//!   in the replica's report, which shows them to the operator.
-//! * [`run_read_back`] reads every byte of the listed blocks and tells SCM which it could not read.
+//! * [`check_blocks`] checks that the blocks that OM lists as live are present, without reading
+//!   them. Missing ones appear in the replica's report, where the operator sees them.
+//! * [`run_read_back`] performs a *read-back*: it reads every byte of the listed blocks, bypassing
+//!   the page cache, and tells SCM which ones are unreadable. SCM requires this of the remaining
+//!   replicas before it deletes one.
+//! * [`read_back`] reads and verifies a single block in the same way.
 //!
 //! Invariant: a block that differs from what was acknowledged makes its replica unhealthy, and SCM
-//! has it repaired.
-//!
-//! Not here: reads for clients (`read`), which blocks should exist (OM).
+//! then orders a repair.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,11 +28,11 @@ use crate::disk::container::Container;
 use crate::error::BlockError;
 use crate::format::extent::PAGE_BYTES;
 
-/// A step of a read-back begins no further block after this many bytes.
+/// A step of a read-back starts no further block after this many bytes.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// Carries out an order that `ReadBackQueue::admit` accepted. After a failure SCM gets no answer
-/// and repeats the order.
+/// Executes an order that `ReadBackQueue::admit` accepted. After a failure, SCM gets no result and
+/// repeats the order.
 pub(crate) async fn run_read_back(
     node: Arc<DatanodeContext>,
     scm: Arc<dyn ScmService>,
@@ -69,8 +69,8 @@ async fn find_unreadable(
 
     let own = container.clone();
     let prepare = move || {
-        // A replica that was away while its container was closed is still open. It can be read even
-        // if it cannot be sealed.
+        // A replica that was offline when its container was closed is still open. It can be read
+        // even if sealing fails.
         if let Err(error) = deletion::close(&own) {
             tracing::info!(container = %own.id(), %error, "a replica was read back without its seal");
         }
@@ -97,7 +97,7 @@ async fn find_unreadable(
     Ok(BlocksReadBack { datanode, container, generation, ticket, unreadable, intact_chunks })
 }
 
-/// A read-back that is under way.
+/// A read-back in progress.
 #[derive(Default)]
 struct ReadBack {
     /// The blocks that are still to be read.
@@ -116,7 +116,8 @@ impl ReadBack {
         while self.step_bytes < STEP_BYTES
             && let Some(local) = self.ids.next()
         {
-            // An error says nothing about the block, and SCM must not take it for lost here.
+            // Propagate errors. They say nothing about the block, so SCM must not consider it lost
+            // here.
             let stored = StoredBlock::find(container, local)?;
             self.step_bytes += stored.extent().map_or(PAGE_BYTES, |extent| extent.size);
             if stored.unreadable_count()? == Some(0) {
@@ -138,7 +139,7 @@ impl ReadBack {
     }
 }
 
-/// Reads a block past the page cache, checks it and returns its length. Blocking.
+/// Reads a block, bypassing the page cache, verifies it and returns its length. Blocking.
 pub(crate) fn read_back(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockError> {
     drop_cached(container)?;
     read_block(container, local)
@@ -161,8 +162,8 @@ fn read_block(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockEr
     Ok(length)
 }
 
-/// Checks that the blocks that OM lists as live are here. Of the blocks known to be unreadable, it
-/// forgets those that are deleted. Blocking.
+/// Checks that the blocks that OM lists as live are present, and clears the damage records of
+/// blocks that are no longer live. Blocking.
 pub(crate) fn check_blocks(
     container: &Arc<Container>,
     check: &CheckBlocks,

@@ -1,20 +1,33 @@
-//! Opens the disk of a datanode: formats an empty one, refuses that of another cluster, and recovers
-//! after a crash.
+//! Opens the disk of a datanode: formats an empty disk, rejects one from another cluster, and
+//! recovers after a crash.
 //!
-//! A start opens no file whose row says that it is settled, and reads no row of its blocks.
+//! Reading every container file could take days, so startup reads as little as it safely can:
 //!
-//! After an orderly shutdown the index is complete and open containers stay open. After any other
-//! end, containers that are not sealed are scanned beyond the last checkpoint (`recovery`). The
-//! blocks found are indexed durably, and the containers are sealed, since a container that a crash
-//! interrupted takes no further blocks. A damaged index keeps its intact rows, and the others are
-//! rebuilt from the files.
+//! | container | what startup does |
+//! | --- | --- |
+//! | sealed, and its row has `is_settled` | uses the row, and does not open the file |
+//! | open, after a clean shutdown | trusts the index, and leaves the container open |
+//! | open, after a crash | scans the file from `checkpoint_end`, then seals it |
+//! | sealed, but longer than its row says | scans the part that an interrupted repair appended |
+//! | a file without a valid row | scans the entire file |
+//! | a row without a file | reports the replica as lost |
 //!
-//! An unreadable sector makes one container unhealthy. The disk stays in service.
+//! `is_settled` marks a file that matches its rows exactly. `format::recovery` explains the scan
+//! and `checkpoint_end`. After a crash, the order of the steps matters:
 //!
-//! Pending punches are resumed afterwards, by the datanode's housekeeping.
+//! 1. Sync the file. If only the process crashed, the scan would otherwise find blocks that are
+//!    only in the page cache, and a later power failure would leave their rows without data.
+//! 2. Scan it, and commit the rows of the recovered blocks durably.
+//! 3. Write the seal, which asserts that the index covers the whole file. A container that a crash
+//!    interrupted accepts no further blocks.
 //!
-//! Invariant: rows other than those of blocks and containers are given up only if their bytes can be read and are
-//! wrong, because only the index knows tombstones and deletions.
+//! A damaged index is salvaged (`index::salvage`), and its missing rows are rebuilt from the files.
+//! An unreadable sector makes one container unhealthy, but the disk stays in service. Pending
+//! punches are resumed later, by `node::housekeeping`.
+//!
+//! Invariant: only the index records dropped replicas and deleted blocks. So rows other than those
+//! of blocks and containers are discarded only if they are readable and corrupt, never after a read
+//! error.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
@@ -122,8 +135,8 @@ pub(crate) fn open_disk(
     Ok(opened)
 }
 
-/// Opens the index and the containers. Also returns those that must be sealed. It can be repeated
-/// after an error, like a start after a crash.
+/// Opens the index and the containers, and also returns the containers that must be sealed. It is
+/// safe to repeat after an error, just like a start after a crash.
 fn recover_disk(
     config: &DatanodeConfig,
     io: &Arc<dyn DiskIo>,
@@ -136,12 +149,12 @@ fn recover_disk(
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let mut names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
 
-    // Opening the index changes nothing in it, so a disk that cannot be opened keeps its mark of an
-    // orderly shutdown.
+    // Opening the index changes none of its rows, so the clean-shutdown marker can stay if this
+    // fails.
     let index = open_index(io, config.index_cache_bytes, health)?;
     if names.contains(CLEAN_NAME) {
-        // Removed before anything is written: from here on, only another orderly shutdown sets the
-        // mark again.
+        // Remove the marker before anything is written, so that a crash from here on triggers
+        // recovery.
         io.remove(CLEAN_NAME).and_then(|()| io.sync_names()).map_err(failed)?;
     }
 
@@ -213,8 +226,8 @@ fn recover_disk(
             }
         }
 
-        // Making a lost index again reads every file and can take days. So the rows of each file
-        // leave memory at once, and a start that is interrupted does not read it again.
+        // Rebuilding a lost index reads every file and can take days. Commit after each file, to
+        // limit memory use and to keep the progress if startup is interrupted.
         if !batch.put_blocks.is_empty() {
             disk.index.commit(&std::mem::take(&mut batch), true).map_err(index_failed)?;
         }
@@ -283,9 +296,12 @@ fn with_ballast<T>(
     }
 }
 
-/// Replaces the index by one with its intact rows. If even its list of tables is damaged, it is set
-/// aside. After a crash at any step the old index is salvaged again, or the new one is complete.
-/// An index that `is_suspected` by a note stays if all its pages are right.
+/// Replaces the index with a copy of its intact rows. If even its list of tables is damaged, the
+/// index is renamed to `index.damaged` instead. After a crash at any step, either the old index is
+/// salvaged again or the new one is complete.
+///
+/// `is_suspected` means that the only sign of damage is the file `index.salvage`, left before a
+/// restart. The index is then kept if all its pages are valid.
 fn salvage_index(
     io: &Arc<dyn DiskIo>,
     cache_bytes: usize,
@@ -295,7 +311,7 @@ fn salvage_index(
     let old = io.open(INDEX_NAME, OpenMode::Either).map_err(failed)?;
     old.sync_all().map_err(failed)?;
 
-    // A read error may have passed, and the disk may have no space for a second index.
+    // The read error may have been transient, and the disk may have no space for a second index.
     if is_suspected && Commit::newest(&old, ReadFrom::Medium).and_then(|it| it.check()).is_ok() {
         return remove_salvage_note(&**io).map_err(failed);
     }
@@ -338,7 +354,8 @@ fn salvage_index(
     remove_salvage_note(&**io).map_err(failed)
 }
 
-/// Salvages the index of a disk, and returns the number of containers that it keeps. For fuzzing.
+/// Salvages the index of a disk. Returns the number of containers that it keeps, or None on any
+/// error. For fuzzing.
 pub fn salvaged_containers(io: &Arc<dyn DiskIo>, cache_bytes: usize) -> Option<usize> {
     salvage_index(io, cache_bytes, false).ok()?;
     let file = io.open(INDEX_NAME, OpenMode::Either).ok()?;
@@ -427,8 +444,8 @@ fn recover_container(
     };
     let (page, seal_page) = (read_page(0)?, read_page(PAGE_BYTES)?);
 
-    // The row has the header too, and the scrub restores the page from it. A sealed file must show by
-    // its seal that it is the row's.
+    // If the header page is damaged, use the row's copy, from which the scrub will restore the
+    // page. For a sealed file, the seal must prove that the row belongs to this file.
     let of_row = row.as_ref().and_then(|row| {
         row.header(id).filter(|it| !row.is_sealed || decode_seal(&seal_page, it).is_some())
     });
@@ -476,13 +493,13 @@ fn recover_container(
         state.quarantined.extend(disk.index.quarantined_of(id).map_err(index_failed)?);
     }
 
-    // A seal is written only after the index knows the whole container. So a row that knows less is
-    // outdated, or a repair was interrupted after it had made the file longer.
+    // A seal is written only after the index covers the whole container. If the row covers less, it
+    // is outdated, or a repair was interrupted after it had extended the file.
     let sealed_end =
         seal.map(|seal| seal.end.max(state.allocated_end.next_multiple_of(PAGE_BYTES)));
     let is_row_old =
         sealed_end.zip(row.as_ref()).is_some_and(|(end, row)| row.checkpoint_end < end);
-    // After a crash of the process, blocks may be only in the page cache. No row may precede them.
+    // After a process crash, blocks may be only in the page cache. Sync them before indexing them.
     let may_be_unsynced = is_row_old || (!is_sealed && !was_clean);
     if may_be_unsynced {
         file.sync_data().map_err(failed)?;
@@ -511,14 +528,14 @@ fn recover_container(
         state.is_damaged |= is_unreadable;
     }
 
-    // A repair must not overwrite extents that could not be searched for.
+    // A repair must not overwrite extents that could not be scanned.
     let used_end = if is_header_right { sealed_end } else { Some(state.allocated_end) };
     state.next_offset = state.next_offset.max(used_end.unwrap_or(0).next_multiple_of(PAGE_BYTES));
     state.zeroed_end = state.zeroed_end.max(state.next_offset);
     if !state.is_sealed {
         state.deleted = deleted;
     }
-    // If the row knows of a seal, its page is damaged and is written again.
+    // If the file should have a seal but has none, the seal page is damaged and is rewritten.
     let had_seal = row.as_ref().is_some_and(|row| row.is_sealed) || header.is_copy;
     let is_to_seal = !state.is_sealed && (!was_clean || is_unreadable || had_seal);
     state.is_closing = is_to_seal;
@@ -545,8 +562,8 @@ fn record_scan(
             state.add_block(&extent);
             batch.put_blocks.push((id, local, extent));
         } else {
-            // For a deleted id, this is a write that the deletion overtook. For an indexed id, the
-            // indexed extent was durable first, and the writer gave this one up.
+            // If the id is deleted, this write lost a race with the deletion. If it is indexed, the
+            // indexed extent became durable first, and the writer abandoned this one.
             state.quarantined_pages += extent.size / PAGE_BYTES;
             quarantined.push((local, extent));
         }
@@ -612,8 +629,8 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> Conta
     }
 }
 
-/// Makes a stand-in for a damaged header page. It is enough for reads through the index.
-/// Extents that a repair writes with it can be found only through the index too.
+/// Builds a placeholder for a damaged header page, which suffices for reads through the index. It
+/// lacks the salt, so a scan cannot find the extents that a repair writes with it.
 fn header_of_row(id: ContainerId, row: &ContainerRow) -> ContainerHeader {
     ContainerHeader {
         layout: LAYOUT_CURRENT,

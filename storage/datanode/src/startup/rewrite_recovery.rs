@@ -1,9 +1,8 @@
-//! What an unfinished rewrite of a replica has on its disk, and what a start does with that.
+//! Completes or rolls back a replica rewrite (`rewrite`) that a crash interrupted.
 //!
-//! The index decides between the two files. The new one is renamed if the row `Rewrite` names its
-//! container, and removed otherwise.
-//!
-//! Not here: the rewrite itself (`rewrite`).
+//! The disk may hold both the old file and `<id>.rewrite`, and the index describes only one of
+//! them. If the index row `Rewrite` specifies the container, the rewrite was committed, and the new
+//! file is renamed into place. Otherwise the new file is removed, unless it is the only one left.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +64,8 @@ pub(crate) fn recover(
         names.remove(&name);
     }
 
-    // Not every file system renames in one step, so a power cut may have left only the old file.
+    // Rename is not atomic on every file system, so a power failure may have left only the old
+    // file.
     let Some((id, length)) = committed else { return Ok(()) };
     let mut batch = no_rewrite();
     if names.contains(&file_name(id)) {

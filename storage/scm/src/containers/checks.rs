@@ -1,4 +1,8 @@
-//! Finds blocks that replicas cannot return, for operators.
+//! Forwards OM's lists of live blocks to the datanodes, to detect missing blocks.
+//!
+//! A datanode cannot tell that a block is missing, because only OM knows which blocks should exist.
+//! OM therefore sends the live block ids of each container once a week. SCM never calls datanodes,
+//! so it queues each list until their next heartbeats.
 //!
 //! ```text
 //!   OM --CheckBlocks--> [waits here] --heartbeat response--> each datanode with a VALID replica
@@ -6,10 +10,8 @@
 //!   operator <--ListUnreadableBlocks-- what no replica can read <-- its reports
 //! ```
 //!
-//! Only the leader's memory holds this. OM asks again each week, and
-//! datanodes keep what they found, so nothing needs to be logged here.
-//!
-//! Not here: what becomes of damaged replicas (`replication`), which keys have these blocks (OM).
+//! The queue exists only in the leader's memory. It need not be logged, because OM repeats the
+//! check and the datanodes keep their results.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,20 +27,20 @@ use crate::schema::{ContainerRow, ReplicaRow, container};
 
 /// Maximum number of checks that wait for their datanodes. OM sends further ones later.
 const WAITING_MAX: usize = 256;
-/// A check is dropped after this many milliseconds. Its datanodes are away, and its list is getting
-/// old.
+/// Milliseconds after which a check is dropped, because its datanodes are offline and its list is
+/// becoming stale.
 const CHECK_TIMEOUT_MS: u64 = 60_000;
-/// Maximum number of checks in the answer to one heartbeat.
+/// Maximum number of checks in one heartbeat response.
 const HEARTBEAT_CHECKS_MAX: usize = 4;
-/// Maximum number of containers to remember that are gone although blocks in them are in use.
+/// Maximum number of entries in `BlockChecks::gone`.
 const GONE_MAX: usize = 10_000;
 
-/// What a leader remembers of checks.
+/// The leader's pending block checks.
 #[derive(Default)]
 pub(crate) struct BlockChecks {
     waiting: VecDeque<PendingBlockCheck>,
-    /// Blocks that OM uses, in containers that SCM does not have. Only an old backup of OM leads to
-    /// that.
+    /// Live blocks in containers that SCM does not have. This happens only after OM is restored
+    /// from an old backup.
     pub(crate) gone: BTreeMap<ContainerId, BTreeSet<LocalId>>,
 }
 
@@ -92,8 +94,8 @@ impl BlockChecks {
         }
     }
 
-    /// Returns the orders for the checks that were not sent to a datanode yet. Drops the checks
-    /// that are over.
+    /// Returns the orders for the checks that this datanode has not received yet. Removes checks
+    /// that were sent to all datanodes or have expired.
     pub(crate) fn due(
         &mut self,
         cluster: &ClusterView<'_>,

@@ -1,6 +1,9 @@
-//! Decides when an open container is closed, and when a closing one counts as sealed.
+//! Decides when an OPEN container must be closed, and when a CLOSING one becomes CLOSED.
 //!
-//! Not here: the orders to seal (`orders`), what the commands do (`state`).
+//! A container is closed when it is full, and also whenever it needs repair, relocation or
+//! conversion, because these work only on immutable containers. It becomes CLOSED once its
+//! reachable replicas report that they are *sealed*, which means that they durably reject new
+//! blocks. `orders` sends the requests to seal.
 
 use wire::limits::{LEASE_IDS, container_share_bytes};
 use wire::scm::ContainerState;
@@ -13,12 +16,12 @@ use crate::nodes::Liveness;
 use crate::placement::{cluster_code, with_free_space};
 use crate::schema::OperationalState;
 
-/// Milliseconds after which a container with fewer members than possible is replaced by a wider
-/// one. Only then are its blocks copied. This is less than nodes usually take to fail one after the
-/// other, and more than a restart.
+/// Minimum age in milliseconds at which a container with too few members is closed in favor of a
+/// wider one. Its blocks are re-replicated only after that. The delay is longer than a restart, and
+/// shorter than the usual time between two node failures.
 const NARROW_MS: u64 = 6_000;
-/// The same if many containers were opened lately. Otherwise a single writer that cannot reach a
-/// datanode, though all others can, would have containers opened and closed all the time.
+/// Replaces `NARROW_MS` if many containers were opened recently. Otherwise a single writer that
+/// cannot reach a healthy datanode would cause containers to be opened and closed continuously.
 const NARROW_BUSY_MS: u64 = 60_000;
 
 /// Whether a container is OPEN and should take no more blocks.
@@ -55,7 +58,7 @@ pub(crate) fn seal(container: &ContainerView<'_>) -> Option<Command> {
 
     let sealed = container.valid().filter(|it| it.report.is_some_and(|report| report.is_sealed));
     let sealed: Vec<_> = sealed.map(|replica| replica.key()).collect();
-    // The rows allow a container to close without some replicas. Those must be out of reach.
+    // `apply` does not require every replica to be sealed, but wait for all reachable ones.
     let is_awaited =
         |it: &Replica<'_>| it.is_reachable() && it.stored.is_none_or(|report| !report.is_sealed);
 
@@ -77,7 +80,7 @@ fn takes_no_blocks(container: &ContainerView<'_>, replica: &Replica<'_>) -> bool
         || !report.unreadable.is_empty()
         || report.shard() != row.shard_of(*id, replica);
 
-    // The share counts only stored bytes, because clients can declare any length.
+    // The limit per disk counts only stored bytes, because clients can declare any length.
     let full_at = cluster.config.container_bytes_max - cluster.config.free_bytes_min();
     let capacity = node.map(|node| node.capacity_bytes()).filter(|bytes| *bytes > 0);
     let share = container_share_bytes(capacity.unwrap_or(u64::MAX));
@@ -102,9 +105,12 @@ fn has_full_member(container: &ContainerView<'_>) -> bool {
         && is_settled(container)
 }
 
-/// Whether members share a failure domain, or all share a wider domain while a new container would
-/// not. In the second case new containers are exempt, because the other domain may have failed the
-/// writer for which it was opened. That does not hold for a datanode that has started since.
+/// Whether replicas share a failure domain, or are all in one wider domain (such as a rack)
+/// although a new container would not be.
+///
+/// In the second case, a recently opened container is exempt, because its writer may have been
+/// unable to use another domain. The exemption does not apply if a datanode there has registered
+/// since the container was opened.
 fn is_placed_badly(container: &ContainerView<'_>) -> bool {
     let ContainerView { cluster, row, .. } = container;
     let members = row.valid().map(|replica| replica.datanode);

@@ -1,6 +1,12 @@
 //! Decides which containers should be converted to the cluster's erasure code, and when.
 //!
-//! Not here: which code applies (`placement`), converting (`replication::conversion`).
+//! A container with three replicas is converted if that saves at least a fifth of its space. It
+//! normally waits for `coding_delay_ms` after closing, because much data is deleted soon after it
+//! is written. The delay is skipped if space is low, or if the container predates the operator's
+//! choice of the code. A container with another code is converted only after an operator has chosen
+//! the current one.
+//!
+//! `placement::code` selects the code, and `replication::conversion` performs the conversion.
 
 use wire::limits::CHUNK_BYTES;
 use wire::scm::ContainerState;
@@ -29,7 +35,7 @@ pub(crate) struct CodingGoal {
 }
 
 impl CodingGoal {
-    /// Returns what is to be converted, if the cluster has a code.
+    /// Returns the goal, or `None` if the cluster has no erasure code.
     pub(crate) fn of(cluster: &ClusterView<'_>) -> Option<Self> {
         let (policy, code) = (cluster.coding?, cluster_code(cluster)?);
         let (recodes, chosen_ms) = (policy.code == Some(code), chosen_ms(cluster));
@@ -49,8 +55,8 @@ impl CodingGoal {
                 || (is_closed_for(0) && cluster.is_space_short()))
     }
 
-    /// Whether the operator's choice has asked for a container's conversion. Replicas that were
-    /// written since then are not part of that request.
+    /// Whether the conversion of this container was requested by the operator's choice of the code.
+    /// Replicated containers that were created later are not part of that request.
     pub(crate) fn is_requested(&self, container: &ContainerView<'_>) -> bool {
         let ContainerView { cluster, row, .. } = container;
         let is_older = cluster.coding.is_some_and(|policy| row.created_ms < policy.set_ms);
@@ -113,12 +119,12 @@ impl Contents {
     }
 }
 
-/// Whether an open container of replicas is worth coding, and must not wait until it is full. Only
-/// closed containers are converted.
+/// Whether an open, replicated container should be closed early so that it can be converted.
 ///
-/// That holds if it is older than the operator's choice of the code. It also holds if it takes more
-/// of a disk than that disk has left, because it might never fill. So containers get small only
-/// when little space is left, where a fixed limit would close every new one.
+/// It must be worth converting, and either predate the operator's choice of the code or be larger
+/// than the free space on one of its disks, in which case it might never fill. With this relative
+/// limit, containers become small only when little space is left. A fixed limit on free space would
+/// instead close every new container.
 pub(super) fn must_close_for_conversion(container: &ContainerView<'_>) -> bool {
     if container.row.replication != Replication::Three {
         return false;
@@ -141,9 +147,11 @@ pub(crate) fn bytes_on_disk(report: &ReportedReplica) -> u64 {
     (report.used_bytes + report.block_count * extra).max(report.block_count * PAGE_BYTES)
 }
 
-/// Whether shards would take at most four fifths of the space of three replicas. Each block takes an
-/// extent in every shard, and its parity counts as rounded up to whole chunks. That is too much for
-/// newer blocks, but it keeps small objects from needing a seek on every disk.
+/// Whether shards would take at most four fifths of the space of three replicas.
+///
+/// Each block needs an extent in every shard, and the estimate rounds its parity up to whole
+/// chunks. This can overestimate, but it keeps small objects replicated, so that they do not need a
+/// seek on every disk.
 fn saves_a_fifth(code: ErasureCode, Contents { bytes, blocks }: Contents) -> bool {
     let [data, parity, shards] = [code.data(), code.parity(), code.shards()].map(u64::from);
     let rounding = bytes.min(blocks * CHUNK_BYTES as u64) * (data - 1) / data;

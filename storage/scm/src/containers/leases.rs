@@ -1,8 +1,47 @@
-//! Decides which container a lease comes from, and which leases must end.
+//! SCM's part of block allocation: chooses the container for a lease, and decides which leases must
+//! end.
 //!
-//! `apply` checks every proposal again.
+//! Every block needs a unique id and a set of datanodes. Asking SCM for each block would add a Raft
+//! commit to every write. Ids are therefore allocated in bulk, at two levels:
 //!
-//! Not here: choosing the members of a new container (`placement`), closing (`closing`).
+//! ```text
+//!   SCM --lease: 65,536 ids in one open container--> OM --loan: up to 256 ids--> gateway
+//! ```
+//!
+//! A block id consists of a container id and a local id. A *lease* is a range of local ids together
+//! with the container's datanodes. It reserves ids, not space, and has no expiry time. Unused ids
+//! are never granted again.
+//!
+//! # Granting a lease
+//!
+//! `grant` first finds the datanodes that this writer can use, and then picks a random open
+//! container that lies entirely on them. It places a new container if none is suitable, or if there
+//! are fewer than `open_containers`. At the limit of open containers, it also closes the fullest
+//! one. The command carries both the chosen container and the datanodes for a new one, because the
+//! chosen one may be closed before the command is applied.
+//!
+//! A failure may reduce the redundancy of new data, but a lack of space may not. If one of three
+//! nodes is down, a new container gets two replicas and is repaired later. If that node is full
+//! instead, the request fails with `DiskFull`.
+//!
+//! # Ending a lease
+//!
+//! OM and SCM have separate Raft logs, so no transaction can update both. Instead, OM regularly
+//! reports its leases with `SyncLeases`, and `compare_leases` finds the differences. For example:
+//!
+//! 1. SCM grants lease 7 in container 3, and OM lends its ids to gateways.
+//! 2. Container 3 fills up and becomes CLOSING.
+//! 3. OM reports lease 7 as `held`. SCM responds that it must end.
+//! 4. OM logs the end of the lease, and reports it as `ended` in a later call.
+//! 5. SCM deletes the lease. A container can be retired (declared permanently empty) only when it
+//!    has no leases.
+//!
+//! If the response in step 1 is lost, a retry with the same request number returns lease 7 again.
+//! If OM never learns of the lease, it reports it as neither held nor ended. SCM then returns it in
+//! `unknown_to_om`, and OM reports it as ended.
+//!
+//! This module only plans. `state::lease` validates and applies the commands, and guarantees that
+//! no id is granted twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -30,8 +69,8 @@ use crate::state::replicas_min;
 const RETURNS_MAX: usize = 128;
 /// Milliseconds within which running datanodes register with a new leader.
 const REGISTRATION_MS: u64 = 1_500;
-/// Maximum number of open containers of one kind that load can call for. Every round of the
-/// monitor visits them.
+/// Upper bound on the number of open containers of one type that are opened to spread load. The
+/// monitor evaluates all of them in every round.
 const SPREAD_CONTAINERS_MAX: usize = 256;
 
 /// What a grant needs: containers to close first, and the command.
@@ -39,7 +78,8 @@ const SPREAD_CONTAINERS_MAX: usize = 256;
 pub(crate) struct GrantPlan {
     pub(crate) close: Vec<ContainerId>,
     pub(crate) command: command::GrantLease,
-    /// Why no new container can be opened, which matters if the command finds no open one either.
+    /// Why no new container can be opened. Returned to the caller if `apply` finds no open one
+    /// either.
     pub(crate) obstacle: Option<Failure>,
 }
 
@@ -79,7 +119,7 @@ pub(crate) fn grant(
     let mut fitting: Vec<ContainerId> = open
         .iter()
         .filter(|(id, row)| {
-            // Skip containers whose leases the next comparison would end.
+            // Skip containers whose leases the next `SyncLeases` would end.
             let is_usable =
                 takes_leases(cluster, *id, row, &members) && !has_silent_member(cluster, row);
             let is_spread = node_count(row.valid().map(|it| it.datanode).collect()) >= nodes_min;
@@ -102,7 +142,7 @@ pub(crate) fn grant(
         } else if request.keeps_width && !has_width(&candidates) {
             Err("too few datanodes are healthy".to_owned())
         } else if is_full {
-            // A new container would take the remaining space and then refuse every block.
+            // A new container would use up the remaining space and then reject every block.
             Err("the disks of the datanodes are full".to_owned())
         } else if is_extra && !adds_disks(&candidates, request.replication, fitting.len()) {
             Err("all disks are in use".to_owned())
@@ -146,7 +186,7 @@ pub(crate) fn grant(
     Ok(GrantPlan { close, command, obstacle })
 }
 
-/// Returns the failure of a grant. It names the remedy if only an operator can help.
+/// Returns the error for a failed grant. It includes a remedy if an operator must intervene.
 fn obstacle(
     cluster: &ClusterView<'_>,
     request: &GrantLease,
@@ -165,8 +205,8 @@ fn obstacle(
     }
 }
 
-/// Returns the leases of `held` that must end, and the leases that OM names neither as held nor
-/// as ended.
+/// Returns the leases in `held` that must end, and the leases that OM reports as neither held nor
+/// ended.
 pub(crate) fn compare_leases(
     cluster: &ClusterView<'_>,
     rows: &impl Rows,
@@ -199,8 +239,8 @@ pub(crate) fn compare_leases(
     Ok((end, unknown))
 }
 
-/// Returns how many members a new container could have if no datanode lacked space. Only
-/// failures may lower the redundancy of new objects, so a narrower one is never used.
+/// Returns how many members a new container could have if no datanode were full. A container with
+/// fewer is never used, because only failures may reduce the redundancy of new objects.
 fn width_if_empty(
     cluster: &ClusterView<'_>,
     request: &GrantLease,
@@ -217,7 +257,7 @@ fn width_if_empty(
         .into_iter()
         .partition(|node| node.available_bytes == 0 || request.full_datanodes.contains(&node.id));
 
-    // A full disk beside a failed one is probably down too.
+    // A full disk in the same failure domain as a failed one is probably down too.
     let failed: Vec<DatanodeId> = failed.iter().map(|node| node.id).collect();
     full.retain(|node| cluster.topology().is_apart(&failed, node.id));
 
@@ -236,9 +276,9 @@ fn awaits_datanode(cluster: &ClusterView<'_>, request: &GrantLease) -> bool {
     cluster.fleet.age_ms(cluster.now_ns) < REGISTRATION_MS && cluster.nodes.iter().any(is_awaited)
 }
 
-/// Returns the datanodes that this writer may use. Slow ones are among them if there are too few
-/// others. If it avoids several disks of a node, the node is probably down, so its other disks are
-/// left out too if that is possible.
+/// Returns the datanodes that this writer may use. Slow ones are included only if there are too few
+/// others. If the writer avoids several disks of one node, that node is probably down, so its other
+/// disks are excluded too if possible.
 fn writable_nodes(cluster: &ClusterView<'_>, request: &GrantLease) -> Vec<PlacementCandidate> {
     let min = replicas_min(request.replication);
     let writable = cluster.candidates();
@@ -271,12 +311,13 @@ fn writable_nodes(cluster: &ClusterView<'_>, request: &GrantLease) -> Vec<Placem
     responsive_nodes
 }
 
-/// Whether a member of an open container is silent, while others could hold a new container. Its
-/// leases then end, so that not every gateway finds out for itself. It stays open, and is granted
-/// again when the member is back.
+/// Whether an open container has an unresponsive member, and writers have an alternative. Its
+/// leases are then ended, so that gateways do not each have to discover the failure. The container
+/// stays open, and is leased again when the member returns.
 fn has_silent_member(cluster: &ClusterView<'_>, row: &ContainerRow) -> bool {
     let is_silent = |replica: &ReplicaRow| {
-        // A new leader may not have heard from the member yet. It will report, or be given up.
+        // A new leader may not have heard from the member yet. It will register or be declared
+        // dead.
         cluster.fleet.node(replica.datanode).is_some()
             && !cluster.fleet.is_responsive(cluster.config, replica.datanode, cluster.now_ns)
     };
@@ -303,8 +344,8 @@ fn open_containers(
     Ok(open)
 }
 
-/// Whether a lease of this OPEN container is useful now: it has ids and space left, and all
-/// members are `writable_nodes`.
+/// Whether this OPEN container can be leased now: it has ids and space left, and all its members
+/// are in `writable_nodes`.
 fn takes_leases(
     cluster: &ClusterView<'_>,
     id: ContainerId,
@@ -328,7 +369,8 @@ fn fullest(cluster: &ClusterView<'_>, open: &[(ContainerId, ContainerRow)]) -> O
         .map(|(id, _)| *id)
 }
 
-/// Sets the candidates' write load from the `counted` ones of the open containers.
+/// Sets each candidate's write load to the number of `counted` open containers that it is a member
+/// of.
 fn with_open_containers(
     mut candidates: Vec<PlacementCandidate>,
     open: &[(ContainerId, ContainerRow)],

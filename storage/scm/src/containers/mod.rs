@@ -1,7 +1,7 @@
-//! Containers as the leader sees them: which replicas count, where writes go, and when a container
-//! closes.
+//! The leader's decisions about individual containers: replica health, lease allocation, closing,
+//! placement quality, and eligibility for erasure coding.
 //!
-//! Not here: making and dropping replicas (`replication`), what commands do (`state`).
+//! `replication` creates and drops replicas, and `state` applies the resulting commands.
 
 pub(crate) mod checks;
 pub(crate) mod closing;

@@ -1,13 +1,13 @@
-//! Evaluates how the replicas of a container are spread over racks, nodes and disks.
+//! Evaluates how well the replicas of a container are spread over racks, nodes and disks.
 //!
-//! A *mis-replicated* container has replicas that should be in other domains. Operators see it as
-//! `misplaced`. It gets one more copy in a better place, and the planner then drops a replica after
-//! the same read-back as for any surplus.
+//! Three healthy replicas on one node do not survive the loss of that node. A container whose
+//! replicas should be in other domains is *mis-replicated*, which operators see as `misplaced`. It
+//! gets an additional copy in a better location. The planner then drops the surplus replica once
+//! the others have been verified (`replication::read_back`).
 //!
-//! Plain replicas should be in as many domains as possible. Shards often outnumber the domains, so
-//! each should be in a domain with as few others as possible.
-//!
-//! Not here: counting domains (`topology`), copying and dropping (`replication`).
+//! Plain (not erasure-coded) replicas should be in as many domains as possible. Shards often
+//! outnumber the domains, so each shard should share its domain with as few others as possible.
+//! `topology` does the counting.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ pub(crate) fn better_places<'a>(container: &'a ContainerView<'_>) -> Option<Plac
     }))
 }
 
-/// Whether a copy that is under way will improve the spread.
+/// Whether a copy in progress will improve the spread.
 pub(crate) fn is_improved_by(container: &ContainerView<'_>, copy: &Replica<'_>) -> bool {
     if !container.row.is_coded() {
         return better_places(container).is_some_and(|is_better| is_better(copy.datanode));
@@ -125,7 +125,7 @@ pub(crate) fn other_shards<'a>(container: &ContainerView<'a>, index: u8) -> Shar
     container.cluster.topology().shard_counts(&locations)
 }
 
-/// Returns a shard that a datanode in service would take into a domain with fewer shards.
+/// Returns a shard that could move to a datanode in service whose domain has fewer shards.
 pub(crate) fn mis_replicated_shard<'a>(container: &ContainerView<'a>) -> Option<Replica<'a>> {
     let ContainerView { cluster, row, .. } = container;
     let all = cluster.topology().shard_counts(&expected_locations(container));
@@ -145,7 +145,8 @@ pub(crate) fn mis_replicated_shard<'a>(container: &ContainerView<'a>) -> Option<
         .then_some(*worst)
 }
 
-/// Returns how many domains of one kind may be lost, if those with the most confirmed replicas are.
+/// Returns how many domains of one kind the container can lose in the worst case, in which those
+/// with the most confirmed replicas fail first.
 pub(crate) fn losses_survived(container: &ContainerView<'_>, kind: FailureDomain) -> u32 {
     let mut by_domain = BTreeMap::new();
     for datanode in container.datanodes(Replica::is_confirmed) {
@@ -163,7 +164,7 @@ pub(crate) fn losses_survived(container: &ContainerView<'_>, kind: FailureDomain
     counts.iter().rev().take_while(is_survived).count() as u32
 }
 
-/// Returns the kinds of domain of which plain replicas are in too few.
+/// Returns the kinds of domain across which plain replicas are insufficiently spread.
 fn lacking_domains(container: &ContainerView<'_>) -> Vec<FailureDomain> {
     // A replica in maintenance will count again, so nothing moves because of its absence.
     let locations = container.datanodes(|it| {

@@ -1,14 +1,18 @@
-//! A container's row together with what the reports say about each of its replicas.
+//! Combines a container's row with the datanodes' reports to classify each replica.
 //!
-//! Every decision about a container begins here, so all of them count replicas alike.
+//! The row says which replicas should exist, and the reports say which do. If repair, the balancer
+//! and status each interpreted these on their own, one could drop a replica that another relies on.
+//! All decisions therefore use `ContainerView`, which gives each replica a `ReplicaHealth` (the
+//! state of its data) and a `RedundancyStatus` (whether it *counts* towards the container's
+//! redundancy).
 //!
-//! Plain replicas are a code with one data piece: the container has a single shard, which should
-//! have three replicas. A coded container has several shards, and each should have one replica.
-//! Either can be read while `Replication::needed` different shards can.
+//! One set of rules covers both replication and erasure coding. A replicated container is treated
+//! as a single shard with three *plain* replicas. A coded container has several shards with one
+//! replica each. Either is readable while `Replication::needed` distinct shards are.
 //!
 //! Invariants:
-//! * A datanode that has been silent since this term began counts until it is dead, so a new leader
-//!   does not start copying.
+//! * A replica whose datanode has not reported in this Raft term counts until the datanode is
+//!   declared dead, so a leader election does not trigger copies.
 //! * A replica is healthy only if it was reported in this term.
 
 use std::ops::Deref;
@@ -29,7 +33,7 @@ pub(crate) enum ReplicaHealth {
     Present,
     /// It has damage that cannot be repaired in place, so it must be replaced.
     Broken,
-    /// Reported as lost, or missing from its node's reports, or on a forgotten node.
+    /// Reported as lost, missing from its datanode's reports, or on a datanode that was removed.
     Gone,
     /// Its node is dead.
     Dead,
@@ -199,13 +203,13 @@ impl<'a> ContainerView<'a> {
         self.count(Replica::is_reachable).saturating_sub(self.row.replication.needed())
     }
 
-    /// Whether a copy is under way.
+    /// Whether a copy is in progress.
     pub(crate) fn is_copying(&self) -> bool {
         self.in_state(ReplicaState::Copying).next().is_some()
     }
 
-    /// Returns how many replicas must stay in service during a maintenance. Shards must survive as
-    /// many losses as `maintenance_replicas` replicas would.
+    /// Returns how many replicas must stay in service during maintenance. Shards must tolerate as
+    /// many losses as `maintenance_replicas` plain replicas would.
     pub(crate) fn in_service_min(&self) -> usize {
         let wanted = self.cluster.config.maintenance_replicas + self.row.replication.needed() - 1;
         wanted.min(self.row.replication.width())
@@ -238,8 +242,9 @@ fn health(
             ReplicaHealth::Gone
         }
         ReplicaCondition::Copying { .. } => ReplicaHealth::Present,
-        // A `deletion_done` below the purged number is no damage. The replica did those deletions,
-        // but its datanode has rebuilt its index since. The next deletion tells it the number.
+        // A `deletion_done` below the purged number does not indicate damage. The replica applied
+        // those deletions, but its datanode has since rebuilt its index. The next deletion order
+        // restores the number.
         ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
             let is_planted = wire::planted::damaged_replica_dropped() && report.is_unhealthy;
             let is_other_shard = report.shard() != row.shard_of(id, replica);

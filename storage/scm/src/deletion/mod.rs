@@ -1,9 +1,7 @@
 //! Frees the space of blocks and containers that OM no longer needs.
 //!
-//! Invariant: only OM decides that a block is no longer needed. No report is ever a reason to
-//! delete one.
-//!
-//! Not here: dropping surplus replicas (`replication`), the rows of transactions (`state`).
+//! Invariant: only OM decides that a block is unused. A datanode's report alone never causes a
+//! block to be deleted.
 
 pub(crate) mod orphans;
 pub(crate) mod retirement;

@@ -1,11 +1,16 @@
-//! Carries the blocks that OM did not list from the datanodes back to OM.
+//! Relays possibly orphaned blocks from the datanodes to OM.
 //!
-//! OM alone decides whether such a block is an orphan. SCM only leaves out the blocks whose
-//! deletion it has logged already, and ids that it has never granted.
+//! An *orphan* is a stored block that OM has no record of, for example because a restore discarded
+//! its pending deletion. Its space would never be freed. During *reconciliation*, OM sends its live
+//! block ids to the datanodes (`containers::checks`), and they respond with the blocks that were
+//! not listed.
 //!
-//! Only the leader's memory holds this. OM's next pass finds again what a change of leader loses.
+//! This module queues those responses until OM fetches them. Only OM decides whether a block is an
+//! orphan. SCM merely filters out blocks whose deletion is already logged, and ids that it has not
+//! granted yet.
 //!
-//! Not here: sending OM's lists to the datanodes (`containers::checks`).
+//! The queues exist only in the leader's memory. OM's next reconciliation finds whatever a leader
+//! change loses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,14 +26,14 @@ use crate::error::store_failure;
 use crate::nodes::{Fleet, Liveness};
 use crate::schema::{DELETION, DeletionRow, container, deletion_key, scan};
 
-/// Number of waiting blocks from which further pages are refused. They take about 8 MiB.
+/// Number of queued blocks at which further pages are rejected. They take about 8 MiB.
 const WAITING_BLOCKS_MAX: usize = 1 << 18;
-/// Number of awaited answers from which further lists are refused.
+/// Number of outstanding responses at which further lists are rejected.
 const AWAITED_MAX: usize = 1024;
-/// Nanoseconds after which an answer is no longer awaited. `checks` drops a list after as long.
+/// Timeout for a datanode's response, in nanoseconds. `checks` drops a list after the same time.
 const ANSWER_TIMEOUT_NS: u64 = 60_000_000_000;
 
-/// Names an answer by its datanode, its container and the first id of the list.
+/// Identifies a response by its datanode, its container and the first id of the list.
 pub(crate) type AnswerId = (DatanodeId, ContainerId, LocalId);
 
 /// A queue for each OM group, so that one that is down fills only its own.
@@ -43,18 +48,18 @@ impl UnlistedQueues {
     }
 }
 
-/// The datanodes' answers to the lists of one OM group.
+/// The datanodes' responses to the lists of one OM group.
 #[derive(Default)]
 pub(crate) struct UnlistedQueue {
     blocks: BTreeSet<BlockId>,
-    /// Since when each answer is awaited.
+    /// When the wait for each outstanding response started.
     awaited: BTreeMap<AnswerId, u64>,
-    /// Number of answers that were given up since OM last asked.
+    /// Number of responses that timed out since OM last asked.
     unanswered: u64,
 }
 
 impl UnlistedQueue {
-    /// Notes that answers are awaited from now on.
+    /// Registers the responses that are expected for a list.
     pub(crate) fn expect(&mut self, answers: &[AnswerId], now_ns: u64) -> Result<(), Failure> {
         if self.awaited.len() >= AWAITED_MAX {
             return Err(Failure::new(
@@ -66,12 +71,12 @@ impl UnlistedQueue {
         Ok(())
     }
 
-    /// Stops waiting for the answers to a list that was not sent.
+    /// Stops waiting for the responses to a list that was not sent.
     pub(crate) fn cancel(&mut self, answers: &[AnswerId]) {
         self.awaited.retain(|answer, _| !answers.contains(answer));
     }
 
-    /// Queues a page of a datanode's answer.
+    /// Queues a page of a datanode's response.
     pub(crate) fn push(
         &mut self,
         rows: &impl Rows,
@@ -100,7 +105,7 @@ impl UnlistedQueue {
         }
     }
 
-    /// Stops waiting for answers that will not come.
+    /// Stops waiting for responses that will not come.
     pub(crate) fn give_up(&mut self, fleet: &Fleet, config: &ScmConfig, now_ns: u64) {
         self.awaited.retain(|(datanode, id, _), since_ns| {
             let liveness = fleet.liveness(config, *datanode, now_ns);
@@ -139,7 +144,7 @@ fn candidates(rows: &impl Rows, page: &UnlistedBlocks) -> Result<Vec<BlockId>, S
         return Ok(Vec::new());
     };
 
-    // An id that is granted later must not be deleted then, whatever a datanode says now.
+    // Never delete an id that could still be granted, whatever a datanode reports.
     let is_granted = |local: &LocalId| row.state != ContainerState::Open || *local < row.next_local;
     let mut blocks: BTreeSet<LocalId> = page.blocks.iter().copied().filter(is_granted).collect();
 

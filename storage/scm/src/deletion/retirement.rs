@@ -1,15 +1,16 @@
-//! Decides which containers may be empty. OM checks them, and retires those that are.
+//! Selects containers that may be empty. OM verifies this, and *retires* a container (declares it
+//! permanently empty) if no live block remains in it.
 
 use wire::scm::ContainerState;
 
 use crate::containers::{ContainerView, Replica, ReplicaHealth};
 
-/// If a container uses less than one part in this many of its size, OM should check whether it is
-/// empty.
+/// OM checks whether a container is empty if it uses at most 1/64 of the maximum container size.
 const RETIRABLE_SHARE: u64 = 64;
 
-/// Whether OM may find a container empty: it is CLOSED and its reports show few bytes in use, or
-/// its replicas are all gone, for example because it was deleted after the backup that was restored.
+/// Whether OM should check if a container is empty. Either it is CLOSED and reports little data, or
+/// too few replicas remain to read it, for example because it was deleted after a restored backup
+/// was taken.
 pub(crate) fn is_retirable(container: &ContainerView<'_>) -> bool {
     let few = container.cluster.config.container_bytes_max / RETIRABLE_SHARE;
     let used = container.valid().filter_map(|it| Some(it.report?.used_bytes)).max();

@@ -1,5 +1,35 @@
-//! Splits OM's batches into deletion transactions, sends these to datanodes, and decides when they
-//! are done.
+//! Deletion transactions: delivers OM's block deletions to every replica.
+//!
+//! A deleted block must be removed from all replicas, although some may be offline, messages may be
+//! lost, and the SCM leader may change. If each deletion were sent only once, a datanode that is
+//! restarting would keep the block forever. Tracking an acknowledgement per block and replica would
+//! take too much state.
+//!
+//! Each container therefore has a replicated log of *deletion transactions*, which are
+//! consecutively numbered lists of up to 1,024 blocks. A replica applies them in order, and reports
+//! a single number: the last one that is durable (`deletion_done`).
+//!
+//! 1. OM sends a batch of freed blocks. `split_deletions` groups them by container, and SCM
+//!    responds once all transactions are committed in Raft. From then on, SCM is responsible for
+//!    them.
+//! 2. `deletion_orders` adds the transactions after `deletion_done` to the heartbeat responses of
+//!    each VALID replica, until its reports catch up.
+//! 3. `pass_deletions` purges the transactions that all VALID and COPYING replicas have applied.
+//!
+//! For example, a container has the transactions 5 to 7. Replicas A and B report 7, but C went
+//! offline after 5, so only transaction 5 is purged. When C returns, it receives 6 and 7. Once it
+//! reports 7, those are purged too. A new leader needs no other state than the rows and the next
+//! reports.
+//!
+//! There are three special cases:
+//! * An INVALID replica receives no transactions, because it will be dropped entirely.
+//! * A shard that is lost or on a read-only disk does not delay purging, because it may stay VALID
+//!   for a long time. If it returns, reconciliation (`orphans`) finds the blocks that it failed to
+//!   delete.
+//! * Transactions are withheld while a container is being converted to shards, so that all new
+//!   shards are built from the same blocks.
+//!
+//! `state::deletion` stores the transactions and deduplicates retried batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -22,10 +52,11 @@ const DELETION_BLOCKS_MAX: usize = 1024;
 /// Maximum number of transactions in a command. Each writes two rows, and the command stays far
 /// below 1 MiB.
 const COMMAND_DELETIONS_MAX: usize = 64;
-/// Maximum number of transactions in the answer to a heartbeat. The datanode commits them together.
+/// Maximum number of transactions in a heartbeat response. The datanode commits them together.
 const ANSWER_DELETIONS_MAX: usize = 64;
 
-/// Splits OM's batch into commands of bounded size. The same batch is always split alike.
+/// Splits OM's batch into commands of bounded size. The split is deterministic, so a retry produces
+/// the same parts.
 pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
     let mut by_container: BTreeMap<ContainerId, BTreeSet<LocalId>> = BTreeMap::new();
     for block in &request.blocks {
@@ -58,7 +89,7 @@ pub(crate) fn split_deletions(request: &LogDeletions) -> Vec<Command> {
         .collect()
 }
 
-/// What one answer to a heartbeat may still carry.
+/// The remaining capacity for deletions in one heartbeat response.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DeletionBudget {
     transactions: usize,
@@ -80,8 +111,8 @@ impl DeletionBudget {
     }
 }
 
-/// Returns the report of a replica if it has transactions to do. An INVALID replica has none,
-/// because it is dropped as a whole.
+/// Returns a replica's report if it has transactions to apply. An INVALID replica has none, because
+/// it will be dropped entirely.
 pub(crate) fn lagging_report<'a>(
     fleet: &'a Fleet,
     id: ContainerId,
@@ -96,8 +127,10 @@ pub(crate) fn lagging_report<'a>(
     (is_behind && !fleet.is_read_only(replica.datanode)).then_some(report)
 }
 
-/// Returns the orders for the next transactions of a replica that has reported this. If blocks must
-/// be kept, only empty ones go on: repair compares only replicas that have done the same.
+/// Returns the orders for the transactions that follow a replica's reported position.
+///
+/// With `keeps_blocks`, it stops at the first transaction that is not empty. Empty ones are still
+/// sent, because block repair compares only replicas that are at the same transaction.
 pub(crate) fn deletion_orders(
     rows: &impl Rows,
     row: &ContainerRow,
@@ -136,8 +169,8 @@ pub(crate) fn deletion_orders(
     Ok(orders)
 }
 
-/// Joins the removals of several containers' transactions into as few commands as can do them.
-/// Each comes with its number of transactions.
+/// Combines the purges of several containers into as few commands as the limits allow. Each purge
+/// is paired with its number of transactions.
 pub(crate) fn join_passes(passes: Vec<(command::PassDeletions, u64)>) -> Vec<Command> {
     let (mut joined, mut transactions): (Vec<Vec<_>>, u64) = (Vec::new(), 0);
     for (pass, count) in passes {
@@ -155,7 +188,7 @@ pub(crate) fn join_passes(passes: Vec<(command::PassDeletions, u64)>) -> Vec<Com
     joined.into_iter().map(Command::PassManyDeletions).collect()
 }
 
-/// Returns the command that removes the transactions which all replicas have done, if there are
+/// Returns the command that purges the transactions that all replicas have applied, if there are
 /// any.
 pub(crate) fn pass_deletions(container: &ContainerView<'_>) -> Option<Command> {
     let row = container.row;
@@ -164,8 +197,8 @@ pub(crate) fn pass_deletions(container: &ContainerView<'_>) -> Option<Command> {
     }
 
     let last_done = |replica: &Replica<'_>| {
-        // A lost shard stays VALID until there is a disk to rebuild it on. If it turns up again,
-        // reconciliation finds the blocks that it has missed to delete.
+        // A lost shard stays VALID until there is a disk to rebuild it on, so do not wait for it.
+        // If it returns, reconciliation finds the blocks that it failed to delete.
         let cannot_delete = replica.health == ReplicaHealth::Gone
             || container.cluster.fleet.is_read_only(replica.datanode);
         let is_lost = (row.is_coded() || row.is_standby()) && cannot_delete;

@@ -1,13 +1,12 @@
-//! What the leader of one term remembers of datanodes: when each last reported, and what. Never
-//! logged.
+//! The *fleet*: the leader's in-memory record of each datanode's last heartbeat and reported
+//! replicas.
 //!
-//! A new leader starts with an empty fleet. It knows nothing of a node until the node has
-//! registered with it, so it never acts on a report from an earlier term. All times are of the
-//! steady clock and are passed in.
+//! Reports change too often for the Raft log, and an old report could make the leader rely on a
+//! replica that no longer exists. Each Raft term therefore starts with an empty fleet, and every
+//! datanode must register again. A registration is a full report, and heartbeats carry the changes.
+//! If a registered datanode has not reported a replica, it does not have it.
 //!
-//! A registration reports everything, so what a registered node does not report is not there.
-//!
-//! Not here: who the datanodes are (`state`), what follows from reports (`containers`).
+//! All times use the monotonic clock, and are passed in by the caller.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +34,7 @@ const UNCHECKED_REPLICAS_MAX: usize = 512;
 /// An order that has not shown effect is repeated after this many nanoseconds.
 const REPEAT_NS: u64 = 5_000_000_000;
 
-/// Maximum number of datanodes that are asked for their full reports at once.
+/// Maximum number of datanodes that are asked for their full reports concurrently.
 const INVITED_MAX: usize = 16;
 
 /// A datanode as this leader knows it, since the datanode's last start.
@@ -44,7 +43,8 @@ pub(crate) struct RegisteredDatanode {
     pub(crate) incarnation: u64,
     pub(crate) address: DatanodeAddress,
     last_report_ns: u64,
-    /// Since when it has reported without a long pause. Older complaints of other nodes say nothing.
+    /// Since when it has reported without a long interruption. Earlier complaints from other nodes
+    /// are ignored.
     reporting_since_ns: u64,
     /// The number of the newest report received.
     sequence: u64,
@@ -52,7 +52,7 @@ pub(crate) struct RegisteredDatanode {
     clock_off: u32,
     pub(crate) disks: Vec<DiskReport>,
     replicas: ReportedReplicas,
-    /// Reported replicas that may not belong to their container. This is still to be checked.
+    /// Reported replicas that have not yet been checked against their container's row.
     unchecked_replicas: BTreeSet<StoredReplicaId>,
     /// When an order about a replica was last sent to it, by kind of order.
     ordered_ns: BTreeMap<(StoredReplicaId, OrderKind), u64>,
@@ -72,7 +72,7 @@ pub(crate) enum OrderKind {
     Repair(u64),
 }
 
-/// A copy under way, as this leader has watched it.
+/// The progress of a running copy, as observed by this leader.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CopyProgress {
     received_bytes: u64,
@@ -83,12 +83,12 @@ pub(crate) struct CopyProgress {
 /// All datanodes that have registered in this term.
 #[derive(Debug)]
 pub(crate) struct Fleet {
-    /// When this leader began. Silence counts from then.
+    /// When this leader's term started. Unregistered datanodes count as silent since then.
     since_ns: u64,
     nodes: BTreeMap<DatanodeId, RegisteredDatanode>,
     /// When each datanode that has yet to register last sent a heartbeat.
     waiting_ns: BTreeMap<DatanodeId, u64>,
-    /// When those of them were asked to register that have not done so.
+    /// When each invited datanode was asked to register. Removed once it has registered.
     invited_ns: BTreeMap<DatanodeId, u64>,
     /// The rows of all datanodes, registered or not.
     rows: BTreeMap<DatanodeId, DatanodeRow>,
@@ -98,7 +98,7 @@ pub(crate) struct Fleet {
     pub(crate) auto_code: Cell<Option<(FailureDomain, Option<ErasureCode>)>>,
     copies: BTreeMap<(DatanodeId, StoredReplicaId), CopyProgress>,
     links: Links,
-    /// When replicas were last seen being converted to a code, on the steady clock.
+    /// When replicas were last seen being converted to a code, on the monotonic clock.
     pub(crate) converting_ns: Option<u64>,
     /// The store's default replication. `None` until OM has reported it to this leader.
     pub(crate) default_replication: Option<Replication>,
@@ -124,7 +124,6 @@ impl RegisteredDatanode {
 }
 
 impl Fleet {
-    /// Creates the empty fleet of a leader that begins now.
     pub(crate) fn new(now_ns: u64) -> Self {
         Self {
             since_ns: now_ns,
@@ -141,7 +140,6 @@ impl Fleet {
         }
     }
 
-    /// Returns the rows of all datanodes.
     pub(crate) fn rows(&self) -> &BTreeMap<DatanodeId, DatanodeRow> {
         &self.rows
     }
@@ -156,8 +154,8 @@ impl Fleet {
         (self.rows, self.rows_index, self.auto_code) = (rows, Some(index), Cell::default());
     }
 
-    /// Returns whether a datanode may register now. Otherwise it must wait for others, and is not
-    /// silent meanwhile.
+    /// Returns whether a datanode may register now. If not, it must wait for others, but does not
+    /// count as silent.
     pub(crate) fn invite(&mut self, id: DatanodeId, now_ns: u64) -> bool {
         self.waiting_ns.insert(id, now_ns);
         self.invited_ns.retain(|other, invited_ns| *other != id && is_recent(*invited_ns, now_ns));
@@ -205,8 +203,8 @@ impl Fleet {
         self.nodes.insert(id, node);
     }
 
-    /// Records reported changes. Returns false if this start of the datanode is unknown here: it
-    /// must register again.
+    /// Records the changes in a heartbeat. Returns false if this incarnation of the datanode is
+    /// unknown, so that it must register again.
     pub(crate) fn heartbeat(
         &mut self,
         id: DatanodeId,
@@ -264,8 +262,8 @@ impl Fleet {
         self.reports(id, container).iter().find(|report| report.is_stored())
     }
 
-    /// Whether the datanode's reports in this term still show anything of the container up to this
-    /// generation: a replica, a copy under way or failed, or what is left of a lost one.
+    /// Whether the datanode still reports anything of the container up to this generation: a
+    /// replica, a running or failed copy, or the remains of a lost replica.
     pub(crate) fn has_up_to(
         &self,
         id: DatanodeId,
@@ -306,21 +304,20 @@ impl Fleet {
         replicas.any(|it| it.is_stored() && (it.block_count > 0 || !it.is_sealed))
     }
 
-    /// Forgets the datanode.
     pub(crate) fn remove(&mut self, id: DatanodeId) {
         self.nodes.remove(&id);
         self.waiting_ns.remove(&id);
     }
 
-    /// Records what a node says of its links, and returns whom it should probe next.
+    /// Records a node's connectivity report, and returns the datanodes that it should probe next.
     pub(crate) fn record_links(&mut self, report: ReportLinks, now_ns: u64) -> ProbeTargets {
         let datanodes = self.nodes.values().map(|node| &node.address);
         let nodes = datanodes.filter_map(|it| Some((it.address.as_ref()?, it.clone()))).collect();
         self.links.record(report, &nodes, now_ns)
     }
 
-    /// Returns the nodes that have not reached a datanode for as long as would make it silent,
-    /// although it sends heartbeats.
+    /// Returns the nodes that have been unable to reach a datanode for `write_silence_ms`, although
+    /// it sends heartbeats.
     pub(crate) fn unreachable_from(
         &self,
         config: &ScmConfig,
@@ -359,8 +356,8 @@ impl Fleet {
         peers.map(|(_, node)| node.figures().rate).collect()
     }
 
-    /// Returns how long the datanode has been of no use: it has not reported, its disk has stalled,
-    /// or most nodes have not reached it.
+    /// Returns how long the datanode has been unavailable: not reporting, stalled on its disk, or
+    /// unreachable from most nodes.
     pub(crate) fn silence_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
         let unheard_ms = self.unheard_ms(id, now_ns);
         let Some(node) = self.nodes.get(&id) else { return unheard_ms };
@@ -491,7 +488,6 @@ impl RegisteredDatanode {
         self.unchecked_replicas.iter().copied().take(UNCHECKED_REPLICAS_MAX)
     }
 
-    /// Records that a reported replica has been checked.
     pub(crate) fn record_checked(&mut self, replica_id: StoredReplicaId) {
         self.unchecked_replicas.remove(&replica_id);
     }
@@ -516,12 +512,11 @@ impl RegisteredDatanode {
         self.deletion_sent.get(&id).is_some_and(|(_, sent)| is_recent(*sent, now_ns))
     }
 
-    /// Returns the number of containers of which that holds.
+    /// Returns the number of containers for which `awaits_deletion` is true.
     pub(crate) fn awaited_deletions(&self, now_ns: u64) -> usize {
         self.deletion_sent.values().filter(|(_, sent)| is_recent(*sent, now_ns)).count()
     }
 
-    /// Records that an order was sent.
     pub(crate) fn note_order(&mut self, replica_id: StoredReplicaId, kind: OrderKind, now_ns: u64) {
         self.ordered_ns.insert((replica_id, kind), now_ns);
     }

@@ -1,9 +1,12 @@
-//! The links between nodes that do not work, by the nodes' own reports. Never logged.
+//! Detects network partitions from the nodes' own connectivity reports.
 //!
-//! A node is *blamed* if most of the others cannot reach it. It then counts as silent, although it
-//! may still send heartbeats. Otherwise only the link is at fault, and status names it.
+//! Heartbeats show only that a datanode can reach SCM. If the other nodes cannot reach it, writes
+//! to it fail although it looks healthy. Nodes therefore probe each other (`rpc::health`) and
+//! report the peers that do not respond.
 //!
-//! Not here: probing (`rpc::health`).
+//! A node is *blamed* if a majority of the others, and at least two, cannot reach it. SCM then
+//! ignores its heartbeats when judging liveness. If fewer report it, the fault is attributed to the
+//! link, and only shown in status. None of this enters the Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +18,8 @@ use wire::storage::health::{LINK_REPORT_INTERVAL, ReportLinks};
 const REPORT_TTL_NS: u64 = 3 * LINK_REPORT_INTERVAL.as_nanos() as u64;
 /// The maximum number of nodes whose reports are kept.
 const CALLERS_MAX: usize = 1024;
-/// The maximum number of nodes that one node probes between two reports, of each of two kinds: those
-/// that somebody cannot reach, and others in turn.
+/// Maximum number of probe targets per report, for each of two kinds: nodes that are reported as
+/// unreachable, and nodes chosen round-robin.
 const TARGETS_MAX: usize = 16;
 
 /// The latest report of each node.
@@ -31,15 +34,15 @@ pub(crate) struct Links {
 struct Caller {
     address: Option<HostPort>,
     received_ns: u64,
-    /// Since when each node does not answer it.
+    /// Since when each peer has not responded to it.
     silent: BTreeMap<HostPort, u64>,
-    /// Where its next turn of targets begins.
+    /// The round-robin position of its next probe targets.
     turn: usize,
 }
 
 impl Links {
-    /// Records a report, and returns which of `nodes` its sender should probe next. These are the
-    /// nodes with datanodes, each with one of them.
+    /// Records a report, and returns the datanodes that its sender should probe next. `nodes` maps
+    /// the address of each node with datanodes to one of them.
     pub(crate) fn record(
         &mut self,
         report: ReportLinks,

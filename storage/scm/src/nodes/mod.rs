@@ -1,7 +1,5 @@
-//! What the leader knows of datanodes: their liveness, their links, their reports, and the states that operators
-//! have set.
-//!
-//! Not here: what follows from this for a container (`containers`).
+//! The leader's knowledge of datanodes: liveness, connectivity, replica reports, and the states
+//! that operators have set. `containers` derives the consequences for each container.
 
 mod fleet;
 mod links;

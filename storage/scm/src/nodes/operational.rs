@@ -1,11 +1,10 @@
-//! Decides when a decommission or a maintenance goes on to its next state.
-//!
-//! Not here: which containers need a datanode (`replication::health`).
+//! Advances a datanode through the states of decommissioning and maintenance. `replication::health`
+//! determines which containers still need the datanode.
 
 use crate::schema::{DatanodeRow, OperationalState};
 
-/// Returns a node's next state, if it changes: the node may go, or its maintenance is over.
-/// `needing` is the number of containers that need it.
+/// Returns a datanode's next operational state and maintenance deadline, if the state changes.
+/// `needing` is the number of containers that still need the datanode.
 pub(crate) fn next_operational(
     row: &DatanodeRow,
     needing: u64,
@@ -16,7 +15,8 @@ pub(crate) fn next_operational(
         OperationalState::Decommissioning if needing == 0 => {
             Some((OperationalState::Decommissioned, None))
         }
-        // A replica has turned up there, or an earlier version let the node go without a read-back.
+        // A replica has appeared there, or an earlier version decommissioned it without a
+        // read-back.
         OperationalState::Decommissioned if needing > 0 => {
             Some((OperationalState::Decommissioning, None))
         }

@@ -1,4 +1,5 @@
-//! The replicas that one datanode has reported, in little memory: 80 bytes for a healthy one.
+//! Compact storage for one datanode's replica reports. The leader keeps a report for every replica
+//! in the cluster, so rarely used fields are boxed, and a healthy replica takes at most 80 bytes.
 
 use std::ops::{Deref, Range};
 
@@ -22,7 +23,7 @@ pub(crate) struct ReportedReplica {
     pub(crate) block_count: u64,
     pub(crate) deletion_done: u64,
     pub(crate) digest_sum: u64,
-    /// The code and the number of its shard. With `origin` beside it, it takes no padding.
+    /// The erasure code and shard index. `origin` is a separate field to avoid padding.
     shard: Option<(ErasureCode, u8)>,
     origin: ContainerId,
     trouble: Option<Box<ReplicaTrouble>>,

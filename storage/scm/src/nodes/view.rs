@@ -1,8 +1,8 @@
-//! The leader's view of all datanodes at one moment.
+//! A point-in-time view of all datanodes and of the cluster's settings.
 //!
-//! It is loaded once for each decision and cannot reach the rows afterwards. So a function that
-//! takes only views does no I/O. Loading it takes the same time with any number of datanodes. What
-//! needs all of them is computed at its first use.
+//! A view is loaded for each decision and has no access to the rows afterwards, so a function that
+//! takes only views does no I/O. Loading takes constant time. Values that depend on all datanodes
+//! are computed on first use.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -30,15 +30,14 @@ const OFTEN_MS: u64 = 10 * 60_000;
 pub(crate) struct ClusterView<'a> {
     pub(crate) fleet: &'a Fleet,
     pub(crate) config: &'a ScmConfig,
-    /// All datanodes.
     pub(crate) nodes: &'a BTreeMap<DatanodeId, DatanodeRow>,
     pub(crate) domain: FailureDomain,
-    /// What operators have chosen about erasure coding. `None` if its row is damaged, which shows
-    /// up elsewhere.
+    /// The operator's erasure coding policy. `None` if its row is corrupt, which is reported
+    /// elsewhere.
     pub(crate) coding: Option<CodingPolicy>,
-    /// How far the store has formed. A damaged row counts as a store that has no automatic code.
+    /// The formation phase. A corrupt row is treated as a formed cluster without an automatic code.
     pub(crate) formation: Option<Formation>,
-    /// Whether many containers were opened lately.
+    /// Whether many containers were opened recently.
     pub(crate) opens_often: bool,
     pub(crate) now_ms: UnixMs,
     pub(crate) now_ns: u64,
@@ -53,7 +52,8 @@ pub(crate) struct ClusterView<'a> {
 pub(crate) struct PlacementCandidate {
     pub(crate) id: DatanodeId,
     pub(crate) available_bytes: u64,
-    /// The number of open containers per disk, rounded down. 0 if that does not matter.
+    /// Its open containers when placing a new container, or its transfers when placing a copy.
+    /// Candidates with the lowest load are preferred. 0 if load is not considered.
     pub(crate) write_load: usize,
 }
 
@@ -104,8 +104,8 @@ impl<'a> ClusterView<'a> {
         )
     }
 
-    /// Whether an operator has had the node forgotten. A container's last VALID replica stays in
-    /// its row even then.
+    /// Whether an operator has removed the datanode. A container's last VALID replica stays in its
+    /// row even then.
     pub(crate) fn is_forgotten(&self, node: DatanodeId) -> bool {
         !self.nodes.contains_key(&node)
     }
@@ -192,7 +192,8 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// Whether many containers were opened lately. Errors count as no, because they show up elsewhere.
+/// Whether many containers were opened recently. Returns false on errors, which are reported
+/// elsewhere.
 fn opens_often(rows: &impl Rows, now_ms: UnixMs) -> bool {
     let last = load::<u64>(rows, META, meta::LAST_CONTAINER).ok().flatten().unwrap_or(0);
     let Some(earlier) = last.checked_sub(OFTEN_CONTAINERS).filter(|earlier| *earlier > 0) else {

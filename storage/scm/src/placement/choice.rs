@@ -1,14 +1,15 @@
-//! Chooses which datanodes hold a new container or a copy.
+//! Chooses the datanodes for a new container or a copy.
 //!
-//! Members are spread over as many racks and nodes as possible. Datanodes with few open containers
-//! come next, so that all disks are written to. Among these we choose at random in the emptier half.
-//! If we chose the emptiest ones, all allocators would choose the same.
+//! The criteria, in order of priority, are:
+//!
+//! 1. Spread the replicas or shards over as many racks and nodes as possible.
+//! 2. Prefer datanodes with the lowest write load, so that all disks are used.
+//! 3. Choose at random from the half with the most free space. Always choosing the emptiest would
+//!    send all new data to the same disks.
 //!
 //! Invariants:
-//! * No failure domain is chosen twice, or for shards more often than they may be lost.
-//! * The same inputs and seed give the same choice; this module reads no clock and no RNG.
-//!
-//! Not here: which datanodes take writes (`nodes`), what is copied (`replication`).
+//! * A failure domain gets at most one full replica, or as many shards as the code can lose.
+//! * The same inputs and seed produce the same choice.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
@@ -104,7 +105,7 @@ pub(crate) fn farthest(
     farthest.map(|(candidate, _)| candidate.clone()).collect()
 }
 
-/// Returns what operators read if the candidates are in too few failure domains for a container.
+/// Returns a message for operators if the candidates span too few failure domains for a container.
 pub(crate) fn awaited_domains(
     topology: Topology<'_>,
     replication: Replication,
@@ -120,7 +121,7 @@ pub(crate) fn awaited_domains(
     })
 }
 
-/// Returns what operators read if there are too few live datanodes.
+/// Formats the message for too few live datanodes.
 fn awaited(replication: Replication, live: usize) -> String {
     let wanted = replication.width();
     let missing = wanted.saturating_sub(live);

@@ -1,7 +1,5 @@
-//! Chooses the cluster's erasure code from the operator's choice and the failure domains.
-//!
-//! Not here: which containers are converted to it (`containers::coding`), when the automatic choice
-//! is recorded (`server::formation`).
+//! Chooses the cluster's erasure code from the operator's policy and the failure domains.
+//! `server::formation` decides when the automatic choice becomes fixed.
 
 use wire::ids::DatanodeId;
 use wire::storage::block::Replication;
@@ -26,8 +24,8 @@ pub(crate) fn cluster_code(cluster: &ClusterView<'_>) -> Option<ErasureCode> {
     known.get()?.1
 }
 
-/// Returns the datanodes that are in service or will be again, whether they are alive or not. The
-/// code must not change because a disk is away.
+/// Returns the datanodes that are not being decommissioned, whether or not they are alive. The code
+/// must not change because a disk is offline.
 pub(crate) fn permanent_nodes(
     cluster: &ClusterView<'_>,
 ) -> impl Iterator<Item = DatanodeId> + Clone {

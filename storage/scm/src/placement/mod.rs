@@ -1,6 +1,5 @@
-//! Where new data goes: the datanodes of a new container or a copy, and the erasure code.
-//!
-//! Not here: whether the replicas of an existing container are placed well (`containers::spread`).
+//! Placement of new data: chooses the datanodes for a new container or copy, and the erasure code.
+//! `containers::spread` evaluates the placement of existing containers.
 
 mod choice;
 mod code;

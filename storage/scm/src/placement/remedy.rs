@@ -1,10 +1,11 @@
-//! Explains why new objects cannot be placed, and what an operator must do about it.
+//! Builds error messages that explain why new objects cannot be placed, and what the operator must
+//! do.
 //!
-//! A writer normally waits for up to 30 s if there are too few datanodes, because a node that restarts
-//! is back by then. That is pointless if the missing datanodes are dead, have failed or do not exist.
-//! Such a write fails immediately, with one of these messages.
+//! If too few datanodes are available, a writer normally waits for up to 30 s, because a restarting
+//! node is back by then. Waiting is pointless if the missing datanodes are dead, have failed or do
+//! not exist. Such a write fails immediately with one of these messages.
 //!
-//! Invariant: the messages name nodes but no paths, because S3 clients see them.
+//! Invariant: the messages contain node names but no paths, because S3 clients see them.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +21,8 @@ use crate::state::replicas_min;
 /// Maximum number of nodes that a message names.
 const NAMES_MAX: usize = 5;
 
-/// Returns the remedy if too few datanodes remain for replicas of this type, even when those that are
-/// only silent come back.
+/// Returns the remedy if too few datanodes remain for this replication type, even if the silent
+/// ones return.
 pub(crate) fn for_missing_datanodes(
     cluster: &ClusterView<'_>,
     replication: Replication,

@@ -6,13 +6,14 @@ use super::code::{cluster_code, missing_disks};
 use crate::nodes::{ClusterView, PlacementCandidate};
 use crate::state::replicas_min;
 
-/// Nanoseconds after a conversion for which full disks are expected to get space.
+/// How long full disks are expected to gain space after a conversion last made progress, in
+/// nanoseconds.
 const FREEING_NS: u64 = 10_000_000_000;
 /// Writers wait for conversions while a disk has space for fewer containers than this.
 const FREE_CONTAINERS_MIN: u64 = 4;
 
-/// Returns the candidates with space for at least one block, if they allow as wide a
-/// container as all of them do. One with a full datanode would refuse one block after the other.
+/// Returns the candidates with space for at least one block, or `None` if excluding the others
+/// would make a container narrower. A container with a full member would reject every block.
 pub(crate) fn with_free_space(
     cluster: &ClusterView<'_>,
     candidates: &[PlacementCandidate],
@@ -42,11 +43,12 @@ pub(crate) fn is_freeing_space(cluster: &ClusterView<'_>) -> bool {
     cluster.fleet.converting_ns.is_some_and(is_recent)
 }
 
-/// Whether new replicas must wait for conversions. A conversion takes space on more disks than it
-/// frees. If writers took all that it frees, the other disks would soon have none for the next.
+/// Whether new replicated writes must wait for conversions to erasure coding.
 ///
-/// Writers do not wait if too few disks are online for the code, because no amount of free space
-/// would let the conversions continue.
+/// A conversion uses space on more disks than it frees space on. If writers consumed all the freed
+/// space, the other disks would soon have none left for the next conversion. Writers do not wait if
+/// too few disks are online for the code, because no amount of free space would let the conversions
+/// continue.
 pub(crate) fn must_await_conversions(cluster: &ClusterView<'_>) -> bool {
     let Some(code) = is_freeing_space(cluster).then(|| cluster_code(cluster)).flatten() else {
         return false;

@@ -1,4 +1,6 @@
-//! What the leader remembers of the work that it has begun. None of it is logged.
+//! The leader's in-memory record of work in progress: copies, moves, repairs and read-backs. It
+//! also indexes the pending orders by datanode, so that a heartbeat does not have to scan all
+//! containers.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,7 @@ use crate::deletion::transactions::lagging_report;
 use crate::nodes::{Fleet, Liveness};
 use crate::schema::{ContainerRow, ReplicaRow, ReplicaState};
 
-/// The work under way in one term.
+/// The work in progress in one Raft term.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     pub(crate) read_backs: ReadBacks,
@@ -22,7 +24,8 @@ pub(crate) struct Activity {
     /// The replicas that the balancer is moving.
     pub(crate) moves: BTreeMap<ContainerId, ReplicaMove>,
     pub(crate) backoff: Backoff,
-    /// Whether a recovery is unconfirmed. A copy then replaces no file, and moves nothing.
+    /// Whether a restore is unconfirmed. If so, copies must not overwrite files or relocate
+    /// replicas.
     pub(crate) keeps_all_files: bool,
     /// The rows of the containers with a COPYING replica.
     copying: BTreeMap<ContainerId, ContainerRow>,
@@ -30,7 +33,8 @@ pub(crate) struct Activity {
     transfers: BTreeMap<DatanodeId, usize>,
     /// The bytes that DELETING replicas still take on living datanodes.
     pub(super) freeing: BTreeMap<ContainerId, Vec<(DatanodeId, u64)>>,
-    /// The containers for which a datanode may be due an order. Its heartbeats look at no others.
+    /// The containers for which a datanode may have a pending order. Its heartbeats check only
+    /// these.
     due: BTreeMap<(DatanodeId, OrderClass), Rotation>,
 }
 
@@ -53,7 +57,7 @@ pub(crate) enum OrderClass {
     DeleteBlocks,
 }
 
-/// A container that a heartbeat has looked at, and whether it is still due an order.
+/// A container that a heartbeat has checked, and whether it still has a pending order.
 pub(crate) type OrderVisit = (OrderClass, ContainerId, bool);
 
 impl OrderClass {
@@ -62,7 +66,7 @@ impl OrderClass {
 }
 
 impl Activity {
-    /// Records what is under way in a container that has been evaluated.
+    /// Records the work in progress for a container that was just evaluated.
     pub(super) fn update(&mut self, container: &ContainerView<'_>) {
         let ContainerView { cluster, id, row, .. } = *container;
         if let Some(old) = self.copying.remove(&id) {
@@ -106,8 +110,8 @@ impl Activity {
                 row.state == ContainerState::Closing
                     && report().is_none_or(|it| !it.is_sealed && it.is_stored())
             }
-            // Also while the copy is under way. The datanode may have forgotten the order, and its
-            // share of the bandwidth changes as other copies begin and end.
+            // Repeat the order while the copy runs. The datanode may have lost it, and its share of
+            // the bandwidth changes as other copies start and finish.
             OrderClass::Copy => {
                 replica.state == ReplicaState::Copying
                     && report()
@@ -121,7 +125,7 @@ impl Activity {
         }
     }
 
-    /// Returns the containers for which a datanode may be due an order, in their turns.
+    /// Returns the containers for which a datanode may have a pending order, in round-robin order.
     pub(crate) fn due(
         &self,
         datanode: DatanodeId,
@@ -141,7 +145,7 @@ impl Activity {
         self.keeps_all_files || self.read_backs.awaits_group(id, now_ns)
     }
 
-    /// Records which containers a heartbeat has looked at.
+    /// Records which containers a heartbeat has checked.
     pub(crate) fn note_visits(&mut self, datanode: DatanodeId, visits: &[OrderVisit]) {
         for (class, id, is_due) in visits.iter().copied() {
             let due = self.due.entry((datanode, class)).or_default();

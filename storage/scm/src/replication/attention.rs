@@ -1,18 +1,21 @@
-//! The containers that need attention, so that the leader's work follows what changes and not what
-//! is stored.
+//! Tracks which containers must be evaluated again.
 //!
-//! | What an evaluation depends on | What happens when that changes |
+//! If problems were found only by scanning all containers, the delay before a repair would grow
+//! with the size of the cluster. Instead, every change to an input of the planner schedules the
+//! affected containers:
+//!
+//! | Input | Effect of a change |
 //! | --- | --- |
 //! | the container's row or reports | it is *fresh*, and evaluated before the next decision |
-//! | one of its datanodes | it is *dirty*, and evaluated in the next steps |
-//! | the layout of the cluster, its code, the day | a pass over all containers is *owed* |
-//! | time, free space, other containers | it is *watched* for as long as it depends on them |
+//! | one of its datanodes | it is *dirty*, and evaluated in the next batches |
+//! | the cluster's layout, its code, the day | a full scan (*pass*) is *owed* |
+//! | time, free space, other containers | none: it is *watched* (polled) while it depends on them |
 //!
-//! While nothing is owed, the pass goes on slowly as an audit of this table.
+//! When no pass is owed, the scan continues slowly as an *audit*. A change that only the audit
+//! detects means that an event is missing from this table, and is reported as an error in the
+//! server log.
 //!
-//! Invariant: this decides only when a container is evaluated, never what is done with it.
-//!
-//! Not here: evaluating (`evaluation`).
+//! Invariant: this module affects only when a container is evaluated, never the outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,25 +27,26 @@ use super::rotation::{LapPosition, Rotation};
 use crate::nodes::{ClusterView, Liveness};
 use crate::schema::{CodingPolicy, OperationalState};
 
-/// More containers than this become dirty instead of fresh, when one event concerns them.
+/// Maximum number of fresh containers. An event that would exceed it marks its containers as dirty
+/// instead.
 pub(super) const FRESH_MAX: usize = 256;
 
-/// What is to be evaluated.
+/// The containers that are scheduled for evaluation.
 #[derive(Debug)]
 pub(super) struct Attention {
     pub(super) fresh: BTreeSet<ContainerId>,
     pub(super) dirty: Rotation,
     pub(super) watched: Rotation,
-    /// Those that are watched only because they await their conversion. They may be all containers,
-    /// so they must not delay the turns of the others.
+    /// Containers that are watched only because they await conversion. This can be all containers,
+    /// so they are kept separate to avoid delaying the other watched ones.
     pub(super) unconverted: Rotation,
     /// The containers whose last plan had commands that were not proposed.
     pub(super) commanded: Rotation,
-    /// Where the pass over all containers is.
+    /// The current position of the full scan.
     pub(super) pass: LapPosition,
-    /// Up to where that pass is owed.
+    /// The position that the scan must reach before it slows down to an audit.
     owed: LapPosition,
-    /// Up to where status waits for it.
+    /// The position that the scan must reach before status is complete.
     awaited: LapPosition,
     datanodes: BTreeMap<DatanodeId, DatanodeFacts>,
     cluster: Option<ClusterFacts>,
@@ -52,20 +56,20 @@ pub(super) struct Attention {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DatanodeFacts {
     liveness: Liveness,
-    /// Whether it has been dead for longer than repair waits.
+    /// Whether it has been dead for longer than `repair_delay_ms`.
     is_overdue: bool,
     has_disk: bool,
     operational: OperationalState,
 }
 
-/// What can give any container something to do.
+/// The cluster-wide inputs that can affect the plan of any container.
 #[derive(Debug, PartialEq, Eq)]
 struct ClusterFacts {
     datanodes_index: Option<u64>,
-    /// The number of datanodes in service, the failure domain and the code. Status waits for the
-    /// pass after their rare changes, because it would otherwise count too few containers.
+    /// The number of datanodes in service, the failure domain and the code. After these rare
+    /// changes, status waits for a full scan, because its counts would otherwise be too low.
     layout: (usize, FailureDomain, Option<CodingPolicy>),
-    /// Repairs that could not help are tried again each day.
+    /// Unsuccessful block repairs are retried daily.
     day: u64,
 }
 
@@ -91,7 +95,8 @@ impl Default for Attention {
 }
 
 impl Attention {
-    /// Has containers evaluated: a few before the next decision, many in steps.
+    /// Schedules containers for evaluation: before the next decision if they are few, otherwise in
+    /// batches.
     pub(super) fn mark_dirty(&mut self, ids: impl ExactSizeIterator<Item = ContainerId>) {
         match ids.len() + self.fresh.len() <= FRESH_MAX {
             true => self.fresh.extend(ids),
@@ -99,7 +104,7 @@ impl Attention {
         }
     }
 
-    /// Has all containers evaluated once more.
+    /// Schedules one more full scan.
     pub(super) fn owe_pass(&mut self) {
         self.owed = self.pass.one_lap_on();
     }
@@ -108,7 +113,7 @@ impl Attention {
         self.pass < self.owed
     }
 
-    /// Whether something other than the audit will have a container evaluated.
+    /// Whether a container is scheduled for evaluation by something other than the audit.
     pub(super) fn covers(&self, id: ContainerId) -> bool {
         self.is_pass_owed()
             || [&self.dirty, &self.watched, &self.unconverted].iter().any(|it| it.ids.contains(&id))
@@ -128,10 +133,11 @@ impl Attention {
         }
     }
 
-    /// Returns the datanodes that have changed since the last call. Owes a pass if the cluster has.
+    /// Returns the datanodes that have changed since the last call. Schedules a full scan if a
+    /// cluster-wide input has changed.
     pub(super) fn changed_datanodes(&mut self, cluster: &ClusterView<'_>) -> Vec<DatanodeId> {
         let layout = (cluster.in_service_count(), cluster.domain, cluster.coding);
-        // Fewer datanodes are no better place for any replica.
+        // Removing datanodes cannot create a better location for any replica.
         let is_covered = |old: &ClusterFacts| {
             old.layout.0 >= layout.0 && (old.layout.1, old.layout.2) == (layout.1, layout.2)
         };
@@ -162,7 +168,7 @@ impl Attention {
             let was = self.datanodes.insert(*id, facts);
             changed.extend((was != Some(facts)).then_some(*id));
 
-            // It can be reached again, which no heartbeat tells.
+            // It has become reachable again, which no heartbeat signals.
             if was.is_some_and(|was| was.liveness == Liveness::Dead)
                 && facts.liveness != Liveness::Dead
             {

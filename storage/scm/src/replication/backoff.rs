@@ -1,7 +1,8 @@
-//! Delays work that keeps failing.
+//! Exponential backoff for work that keeps failing.
 //!
-//! An attempt is recorded when it begins, because work that succeeds is not needed again. The pause
-//! doubles with each attempt. All times are of the steady clock.
+//! An attempt is recorded when it starts, so failures need not be detected: if the same work is
+//! requested again, the last attempt did not succeed. The delay doubles with each attempt. All
+//! times use the monotonic clock.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ impl Attempt {
     fn pause_ns(self, count: u32) -> u64 {
         let doubled = |times: u32| PAUSE_FIRST_NS << times.min(16);
         match self {
-            // A container that has one replica left needs two copies at once.
+            // A container with one replica left needs two concurrent copies.
             Self::Copy(..) if count < 2 => 0,
             Self::Copy(..) => doubled(count - 2).min(COPY_PAUSE_MAX_NS),
             Self::Reconstruction(..) | Self::Conversion(_) => {
@@ -71,13 +72,13 @@ impl Backoff {
         (*count, *last_ns) = (count.saturating_add(1), now_ns);
     }
 
-    /// Forgets the attempts that are long ago.
+    /// Removes attempts that are older than `FORGET_NS`.
     pub(crate) fn expire(&mut self, now_ns: u64) {
         self.0.retain(|_, (_, last_ns)| now_ns < *last_ns + FORGET_NS);
     }
 
-    /// Forgets the attempts at containers, because what made them fail may have changed. The
-    /// balancer is in no hurry, so its pauses stay.
+    /// Clears the backoff of all containers, because the cause of their failures may be gone. The
+    /// balancer's backoff is kept, because moves are not urgent.
     pub(crate) fn reset(&mut self) {
         self.0.retain(|attempt, _| matches!(attempt, Attempt::MoveTo(_)));
     }

@@ -1,14 +1,16 @@
-//! Decides which replicas must repair single blocks.
+//! Decides which replicas must repair individual blocks.
 //!
-//! A sealed replica needs a repair if it reports damaged or missing blocks, or if another one has
-//! done the same deletions and has a different sum of digests. It then fetches what it lacks from
-//! the other VALID replicas. This changes no row and gives nothing up, so it is not logged.
+//! Replacing a whole replica because of one bad sector would copy gigabytes, and would not help if
+//! every replica had a different damaged block. Instead, a sealed replica fetches only what it
+//! lacks from the other VALID replicas. It needs such a repair if it reports damaged or missing
+//! blocks, or if another replica at the same deletion transaction has a different sum of block
+//! digests. Shards compare block counts instead. A repair changes no row and drops no replica, so
+//! it needs no Raft command.
 //!
-//! The *ticket* of an order is a hash of everything that the outcome depends on. A datanode reports
-//! the ticket of its last finished repair. If that is still the current one, what is left cannot be
-//! repaired, and no order is sent until something changes.
-//!
-//! Not here: the repair itself (`datanode`), replacing whole replicas (`planner`).
+//! Some damage cannot be repaired, and must not be retried in a loop. Each order therefore has a
+//! *ticket*, a hash of everything that the outcome depends on. The datanode reports the ticket of
+//! its last completed repair. While that equals the current ticket, no order is sent. The hash
+//! includes the day, so a repair is still retried daily.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -19,8 +21,8 @@ use crate::containers::ContainerView;
 use crate::nodes::ReportedReplica;
 use crate::schema::ReplicaRow;
 
-/// Milliseconds after which a repair that could not help is tried again. A sector may have become
-/// readable, or more chunks of a damaged block may have been lost.
+/// Milliseconds after which an unsuccessful repair is retried. A sector may have become readable,
+/// or more chunks of a damaged block may have been lost.
 pub(super) const RETRY_MS: u64 = 24 * 3600 * 1000;
 
 /// A repair that a replica has not finished yet.
@@ -41,7 +43,8 @@ pub(crate) fn is_repair_due(container: &ContainerView<'_>) -> bool {
     !repairing_datanodes(container).is_empty()
 }
 
-/// Whether a repair is due and will finish by itself. That of a broken replica may never.
+/// Whether a repair is due that is expected to finish. The repair of a broken replica may never
+/// finish.
 pub(crate) fn awaits_repair(container: &ContainerView<'_>) -> bool {
     container.readable().any(|(replica, report)| {
         !report.needs_replacement && due_repair(container, replica.datanode).is_some()
@@ -76,7 +79,8 @@ pub(crate) fn due_repair<'a>(
         true => theirs.digest_sum.wrapping_sub(ours.digest_sum),
         false => 0,
     };
-    // What only a few shards have cannot be decoded. They missed a deletion, or a write failed.
+    // A block that only a few shards have cannot be decoded. It remains from a missed deletion or a
+    // failed write.
     let enough = row.replication.code().map_or(1, |code| code.data().min(code.parity() + 1));
     let different = readable.iter().filter(|(_, theirs)| difference(theirs) != 0);
     let differs = different.count() >= usize::from(enough);

@@ -1,13 +1,39 @@
-//! Decides when a conversion to shards may begin, when it ends, and what becomes of containers on
-//! STANDBY.
+//! Controls the conversion of a sealed container to erasure-coded shards.
+//!
+//! Three replicas take three times the size of the data, whereas a 4+2 code tolerates the same two
+//! failures with 1.5 times. Conversion frees the difference. The risk is that it deletes the only
+//! complete copies: if the shards are incomplete, the data is lost.
+//!
+//! The shards are therefore built in a new container, while the source continues to serve reads.
+//! For example, to convert container 5 with the code 4+2:
+//!
+//! 1. `obstacle` verifies that the replicas of container 5 are readable and undamaged, have the
+//!    same blocks, and have applied all deletions. `choose_members` selects six datanodes.
+//! 2. `BeginCoding` creates container 9 on STANDBY, with six COPYING shards. It serves no reads
+//!    yet.
+//! 3. Each of the six datanodes reads the source, builds its own shard, and verifies it.
+//! 4. `end_conversion` waits until all six report a verified shard. Their block counts must be
+//!    equal, and at least that of every readable source replica.
+//! 5. `EndCoding` atomically makes container 9 serve the blocks, and marks the replicas of
+//!    container 5 for deletion. Block ids do not change (see `state::coding`).
+//!
+//! If a shard fails or the counts differ, `DiscardStandby` deletes container 9, and the conversion
+//! is retried after a backoff. A conversion from one code to another works the same way.
+//!
+//! The datanodes build their shards independently, so the source must not change in the meantime.
+//! If a block were deleted during step 3, a fast datanode would have a piece of it and a slow one
+//! would not. That would be indistinguishable from a lost piece in step 4. Deletions are therefore
+//! logged for both containers, but not sent until the conversion ends.
+//!
+//! After a restore from a backup, both a container and those converted from it may have replicas.
+//! `standby_command` then decides which one serves and which are discarded.
 //!
 //! Invariants:
-//! * A conversion begins only when every source has done every logged deletion. Later deletions
-//!   are held back until it ends, so all targets find the same blocks.
-//! * A container on STANDBY is discarded only while the one that serves can be read.
+//! * A conversion starts only when every readable source replica has applied every logged deletion.
+//!   Later deletions are withheld until it ends.
+//! * A STANDBY container is discarded only while the serving container is readable.
 //!
-//! Not here: which containers should be coded (`containers::coding`), what the commands do
-//! (`state::coding`).
+//! `containers::coding` decides which containers should be converted.
 
 use std::collections::BTreeSet;
 
@@ -32,9 +58,11 @@ use crate::placement::place;
 use crate::schema::ReplicaState;
 use crate::state::lineage;
 
-/// Returns why a CLOSED container cannot be converted now. It must be at rest, and its
-/// sources must be whole and have done all deletions. Shards may be lost, because a cluster that
-/// has shrunk gets its redundancy back by a narrower code.
+/// Returns why a CLOSED container cannot be converted now.
+///
+/// No replica may be in the process of being replaced or moved, and the sources must be undamaged
+/// and have applied all deletions. A coded source may have lost shards, because converting to a
+/// narrower code is how a cluster that has shrunk regains its redundancy.
 pub(super) fn obstacle(container: &ContainerView<'_>, activity: &Activity) -> Option<&'static str> {
     let ContainerView { cluster, id, row, .. } = container;
     let reports = || container.readable().map(|(_, report)| report);
@@ -62,8 +90,7 @@ pub(super) fn obstacle(container: &ContainerView<'_>, activity: &Activity) -> Op
     }
 }
 
-/// Whether another container of its lineage still has replicas. A damaged row counts as one that
-/// has.
+/// Whether another container of its lineage still has replicas. Also true if a row cannot be read.
 pub(super) fn has_standby(rows: &impl Rows, container: &ContainerView<'_>) -> bool {
     let lineage = lineage(rows, container.id, container.row);
     !lineage.is_ok_and(|all| {
@@ -71,7 +98,8 @@ pub(super) fn has_standby(rows: &impl Rows, container: &ContainerView<'_>) -> bo
     })
 }
 
-/// Returns why a container that is to be converted waits for more than free slots, for operators.
+/// Returns the reason, for operators, why a pending conversion cannot start. Waiting for a free
+/// slot is not reported.
 pub(crate) fn why_blocked(
     rows: &impl Rows,
     container: &ContainerView<'_>,
@@ -101,7 +129,7 @@ pub(super) fn choose_members(
     slots: &DiskSlots<'_>,
     seed: u64,
 ) -> Option<Vec<DatanodeId>> {
-    // Replicas are converted into the space that each disk keeps for this.
+    // Converting plain replicas may use the space that each disk reserves for this purpose.
     let shard_bytes = Contents::of(container).bytes / u64::from(code.data());
     let mut candidates = container.cluster.candidates();
     candidates.retain(|it| !container.row.is_coded() || it.available_bytes > shard_bytes);
@@ -109,8 +137,8 @@ pub(super) fn choose_members(
     place(container.cluster.topology(), Replication::Coded(code), candidates, seed).ok()
 }
 
-/// Returns the command that the reports call for in a container on STANDBY. `serving` is the
-/// container that serves its blocks.
+/// Returns the next command for a STANDBY container. `serving` is the container that serves its
+/// blocks.
 pub(super) fn standby_command(
     standby: &ContainerView<'_>,
     serving: &ContainerView<'_>,
@@ -122,9 +150,9 @@ pub(super) fn standby_command(
         return (is_served || matches!(command, Command::EndCoding(_))).then_some(command);
     }
 
-    // The rest happens after a restore, or when a forgotten datanode is back. A container was made
-    // from those with lower ids, so it has all their live blocks. An older one may be an empty
-    // stand-in for replicas that were deleted.
+    // The remaining cases occur after a restore, or when a removed datanode returns. A container
+    // was built from those with lower ids, so it has all their live blocks. An older one may
+    // consist of empty placeholders for replicas that were deleted.
     let (ours, theirs) = (Contents::of(standby).blocks, Contents::of(serving).blocks);
     if standby.can_read_from(|replica| replica.readable().is_some())
         && (id > serving.id || (!is_served && ours > 0))
@@ -151,12 +179,13 @@ fn is_whole(container: &ContainerView<'_>) -> bool {
         && container.readable().all(|(_, report)| report.unreadable.is_empty())
 }
 
-/// Ends a conversion whose shards are all built, or gives up one that has failed.
+/// Completes a conversion whose shards are all built, or abandons one that has failed.
 fn end_conversion(new: &ContainerView<'_>, source: &ContainerView<'_>) -> Option<Command> {
     let ContainerView { cluster, id, row, .. } = *new;
     let (mut built, mut block_counts) = (Vec::new(), BTreeSet::new());
     let members = row.replicas.iter().map(|shard| shard.datanode);
-    // A replica that has turned up since the beginning may have a block that the others lack.
+    // A replica that has appeared since the conversion started may have a block that the others
+    // lack.
     let mut is_failed = cluster.topology().slots(members, row.replication)
         < row.replication.width()
         || source.in_state(ReplicaState::Invalid).next().is_some();

@@ -1,19 +1,17 @@
-//! Chooses the source and the target of a new replica, and says when a copy has failed.
+//! Chooses the source and target of a new replica, and detects failed copies.
 //!
-//! A replica that can be read is copied. A shard that cannot is reconstructed from the others, if
-//! need be on the datanode that has lost it.
+//! A readable replica is copied. An unreadable shard is reconstructed from the other shards, if
+//! necessary on the datanode that lost it.
 //!
 //! Invariants:
-//! * Only replicas that were reported as sealed in this term are copied. A copy takes what is
-//!   intact, and `block_repair` adds the rest.
-//! * A copy overwrites a plain replica only after a read-back, and nothing while a recovery is
-//!   unconfirmed.
-//! * No plain replica goes to a failure domain that has one that counts. So while one of three
-//!   nodes is dead, its containers stay at two replicas.
-//! * No shard goes to a failure domain that already has as many as may be lost, unless it cannot be
-//!   read and no other domain takes it.
-//!
-//! Not here: when copies are begun and ended (`planner`).
+//! * Only replicas that were reported as sealed in this Raft term are copied. A copy transfers the
+//!   intact blocks, and `block_repair` adds the rest.
+//! * A copy overwrites a plain (not erasure-coded) replica only after a read-back, and overwrites
+//!   nothing while a metadata recovery awaits an operator's confirmation.
+//! * A plain replica is never placed in a failure domain that already has one that counts towards
+//!   redundancy. If one of three nodes is dead, its containers therefore stay at two replicas.
+//! * A failure domain never gets more shards than the code can lose, unless the shard is unreadable
+//!   and no other domain can accept it.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -35,11 +33,11 @@ use crate::nodes::{Liveness, PlacementCandidate};
 use crate::placement::{choose_one, farthest};
 use crate::schema::ReplicaState;
 
-/// A copy is given up if its target is silent for this long. A shorter pause must not cost what has
-/// been copied.
+/// A copy is abandoned if its target is silent for this long. A shorter outage must not discard its
+/// progress.
 const TARGET_SILENCE_TIMEOUT: Duration = Duration::from_secs(PROGRESS_TIMEOUT.as_secs() / 2);
 
-/// A new replica that can begin now.
+/// A copy or reconstruction that can start now.
 #[derive(Debug)]
 pub(super) struct NewReplica {
     pub(super) command: Command,
@@ -50,7 +48,7 @@ pub(super) struct NewReplica {
 
 /// Returns the shards that need one more replica now. Those that cannot be read come first.
 pub(super) fn lacking_shards(container: &ContainerView<'_>) -> Vec<u8> {
-    // If no more may be lost, do not wait for dead nodes to return.
+    // If the container cannot tolerate another loss, do not wait for dead nodes to return.
     let can_wait = container.spare() > 0;
     let is_in_service = |replica: &Replica<'_>| match replica.redundancy {
         RedundancyStatus::Counted | RedundancyStatus::Copying => true,
@@ -154,7 +152,7 @@ fn copy_replica(
     // A copy does not wait for a read-back, so it takes the replica that looks most complete.
     let load = |datanode| slots.transfers(datanode);
     let source = container.readable().min_by_key(|(replica, report)| {
-        // One that cannot be written has the most blocks because it has missed deletions.
+        // A read-only replica may have the most blocks only because it has missed deletions.
         let is_stale = cluster.fleet.is_read_only(replica.datanode);
         let lacks =
             (report.unreadable.len(), report.is_unhealthy, is_stale, Reverse(report.block_count));
@@ -174,8 +172,8 @@ fn copy_replica(
         targets.retain(|target| is_better(target.id));
     }
 
-    // The copy overwrites what its target has of the container. That is rare, and to look it up on
-    // every datanode would take most of a repair's time.
+    // A copy overwrites any file of the container on its target. That is rare, and checking every
+    // candidate in advance would dominate the cost of planning a repair.
     let is_allowed = |target: DatanodeId| match activity.keeps_files(*id, cluster.now_ns) {
         true => !cluster.fleet.may_have_file(target, *id),
         false => {
@@ -265,9 +263,9 @@ fn copy_of(container: &ContainerView<'_>, source: &Replica<'_>, target: Datanode
     }
 }
 
-/// Returns the datanodes in free failure domains that can take a plain replica of `bytes` bytes.
-/// These have no replica of the container. If there are none, they have an INVALID one, which the
-/// copy replaces.
+/// Returns the datanodes in unused failure domains that have space for a plain replica of `bytes`
+/// bytes. Prefers those without a replica of the container, and otherwise returns those with an
+/// INVALID one, which the copy replaces.
 fn replica_targets(container: &ContainerView<'_>, bytes: u64) -> Vec<PlacementCandidate> {
     let occupied = container.datanodes(|it| {
         matches!(it.redundancy, RedundancyStatus::Counted | RedundancyStatus::Copying)
@@ -299,7 +297,7 @@ fn without_slow(
 fn shard_targets(container: &ContainerView<'_>, index: u8, bytes: u64) -> Vec<PlacementCandidate> {
     let ContainerView { cluster, id, row, .. } = container;
 
-    // A datanode checks itself that the new replica has all that the one which it replaces had.
+    // The datanode itself verifies that the new replica has everything that the replaced one had.
     let may_replace = |there: &Replica<'_>| {
         let is_invalid = there.state == ReplicaState::Invalid;
         let is_lost =

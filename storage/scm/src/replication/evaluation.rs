@@ -1,9 +1,9 @@
-//! Marks containers as dirty, and evaluates those that need attention.
+//! Records events that affect containers, and evaluates the containers that `attention` has
+//! scheduled.
 //!
-//! Evaluating a container runs the planner on its present row and reports. That replaces its tasks,
-//! its finding, and what is known of the work under way in it.
-//!
-//! Not here: which events make a container dirty (`attention`), beginning tasks (`manager`).
+//! Evaluating a container runs the planner on its current row and reports. The result replaces the
+//! container's queued tasks, its status summary (`findings`), and the record of its work in
+//! progress (`activity`).
 
 use store::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId};
@@ -100,8 +100,8 @@ impl ReplicationManager {
         self.activity.read_backs.record_result(reply, now_ns);
     }
 
-    /// Evaluates the containers whose rows have `changed`, and the other fresh ones. Every decision
-    /// must come after this, with the same rows.
+    /// Evaluates the containers whose rows have `changed`, and the other fresh ones. Must be called
+    /// before every decision, with the same rows.
     pub(crate) fn refresh(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -109,7 +109,8 @@ impl ReplicationManager {
         changed: Vec<ContainerId>,
     ) -> Result<(), StoreError> {
         self.attention.fresh.extend(changed);
-        // The slots and the orders must know at once what an earlier leader has begun.
+        // Slot accounting and orders must immediately include the work that an earlier leader
+        // started.
         if !self.has_begun {
             self.attention.fresh.extend(active_containers(rows)?);
             self.attention.fresh.extend(replicating_containers(rows)?);
@@ -139,15 +140,15 @@ impl ReplicationManager {
         self.evaluate_all(cluster, rows, watched);
     }
 
-    /// Evaluates the containers that are written to or copied. Their timers must not wait for the
-    /// turns of the other watched ones.
+    /// Evaluates the containers that are being written or copied. Their timeouts must not wait for
+    /// the round-robin over the other watched containers.
     pub(crate) fn revisit_busy(&mut self, cluster: &ClusterView<'_>, rows: &impl Rows) {
         let active = self.findings.list(Label::Active, ContainerId(0)).map(|(_, id)| id);
         let busy: Vec<_> = active.chain(self.activity.copying().map(|(id, _)| id)).collect();
         self.evaluate_all(cluster, rows, busy);
     }
 
-    /// Whether containers are dirty, or a pass is owed.
+    /// Whether any container is dirty, or a full scan is pending.
     pub(crate) fn is_behind(&self) -> bool {
         !self.attention.dirty.ids.is_empty() || self.attention.is_pass_owed()
     }
@@ -157,18 +158,18 @@ impl ReplicationManager {
         self.attention.is_audited()
     }
 
-    /// Returns the goal at which the containers that are dirty now have been evaluated.
+    /// Returns the position at which all currently dirty containers will have been evaluated.
     pub(crate) fn dirty_goal(&self) -> LapPosition {
         self.attention.dirty.position.one_lap_on()
     }
 
-    /// Whether the findings show all that was known when a goal was set.
+    /// Whether the findings reflect everything that was known when `dirty_goal` returned this goal.
     pub(crate) fn has_reached(&self, goal: LapPosition) -> bool {
         let dirty = &self.attention.dirty;
         self.is_audited() && (dirty.ids.is_empty() || dirty.position >= goal)
     }
 
-    /// Evaluates up to `max` dirty containers, and as many of a pass that is owed.
+    /// Evaluates up to `max` containers of a pending full scan, and up to `max` dirty ones.
     pub(crate) fn catch_up(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -183,8 +184,8 @@ impl ReplicationManager {
             }
         }
 
-        // Under a new leader nearly all are dirty, and the pass reads them in the order of the
-        // rows.
+        // Under a new leader, nearly all containers are dirty. Leave them to the full scan, which
+        // reads the rows sequentially.
         if self.is_audited() || outcome.is_err() {
             let dirty = self.attention.dirty.next_turns(max);
             self.evaluate_all(cluster, rows, dirty);
@@ -209,7 +210,8 @@ impl ReplicationManager {
         rows: &impl Rows,
         max: usize,
     ) -> Result<usize, StoreError> {
-        // A damaged row must show in status, which helps with a pass that is owed.
+        // Schedule a full scan on error: status requests help to run it, and so report the corrupt
+        // row.
         let batch = containers_after(rows, self.attention.pass.after, max)
             .inspect_err(|_| self.attention.owe_pass())?;
         let goal = CodingGoal::of(cluster);
@@ -241,8 +243,8 @@ impl ReplicationManager {
         self.attention.commanded.ids.len() > COMMANDED_MAX
     }
 
-    /// Returns the next commands that the present rows and reports call for. If one has no effect,
-    /// it is returned again after its container's next turn among the watched ones.
+    /// Returns the next commands that the current rows and reports require. A command that has no
+    /// effect is returned again after its container is next polled.
     pub(crate) fn take_commands(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -285,8 +287,9 @@ impl ReplicationManager {
         }
     }
 
-    /// Reads and evaluates a container. `None` if it does not exist, or if its row is damaged. That
-    /// must not keep the others from being evaluated, so only the pass reports it.
+    /// Reads and evaluates a container. Returns `None` if it does not exist or its row is corrupt.
+    /// Only the full scan reports a corrupt row, so that it does not block the evaluation of other
+    /// containers.
     pub(super) fn evaluate_by_id(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -312,7 +315,8 @@ impl ReplicationManager {
         rows: &impl Rows,
         goal: Option<CodingGoal>,
     ) -> (Plan, bool) {
-        // A damaged row of the serving container leaves this one as it is. It shows up elsewhere.
+        // If the serving container's row is corrupt, leave this one unchanged. The error is
+        // reported elsewhere.
         let ContainerView { cluster, id, row, .. } = *container;
         let is_compared = row.is_standby() && row.has_kept_replicas();
         let other = is_compared.then(|| serving(rows, id, row.clone()).ok()).flatten();

@@ -1,7 +1,11 @@
-//! What the last evaluation of each container found, and the sums of that. Status reads them, so it
-//! never visits the containers.
+//! Cluster-wide container statistics, maintained incrementally so that status never scans the
+//! containers.
 //!
-//! Invariant: the sums are those of the findings. A new finding takes the old one out of them.
+//! A *finding* summarizes the last evaluation of one container: its labels (such as
+//! under-replicated), its size and its datanodes.
+//!
+//! Invariant: the totals equal the sum of the current findings. Replacing a finding subtracts the
+//! old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +29,7 @@ use crate::deletion::retirement::is_retirable;
 use crate::nodes::Liveness;
 use crate::schema::ReplicaState;
 
-/// Something that may hold for a container. Findings count the containers with each.
+/// A property that a container may have. The findings count the containers with each label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Label {
     /// It is OPEN or CLOSING.
@@ -65,7 +69,8 @@ pub(crate) enum Label {
     HasSurplusBlocks,
 }
 
-/// The labels whose containers can be listed. Few have them, unless much is to be done.
+/// The labels whose containers are indexed for listing. Few containers have them, unless there is a
+/// large backlog.
 const LISTED: [Label; 8] = [
     Label::Active,
     Label::Impaired,
@@ -77,7 +82,7 @@ const LISTED: [Label; 8] = [
     Label::HasSurplusBlocks,
 ];
 
-/// What was found of one container.
+/// The summary of a container's last evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     /// The container under which OM and operators know its blocks.
@@ -116,12 +121,12 @@ pub(crate) struct ReplicationFindings {
     by_container: BTreeMap<ContainerId, Finding>,
     by_datanode: BTreeMap<DatanodeId, Holdings>,
     counts: [u64; u32::BITS as usize],
-    /// The containers with each [`LISTED`] label, with their origins before them.
+    /// The containers with each [`LISTED`] label, as (label, origin, container).
     listed: BTreeSet<(Label, ContainerId, ContainerId)>,
     /// The number of containers and their sizes.
     stored: BTreeMap<StorageClass, (u64, DataSizes)>,
     pub(crate) deleting_replicas: u64,
-    /// The number of deletion transactions that some replica has not done.
+    /// The number of deletion transactions that some replica has not applied.
     pub(crate) pending_deletions: u64,
     /// The bytes in containers that await their conversion.
     pub(crate) unconverted_bytes: u64,
@@ -255,8 +260,8 @@ impl ReplicationFindings {
         self.counts[label as usize]
     }
 
-    /// Returns the origins and the ids of the containers with one of the [`LISTED`] labels,
-    /// ascending by origin and beginning after one.
+    /// Returns (origin, id) for the containers with one of the [`LISTED`] labels, in ascending
+    /// order of origin, starting after `after`.
     pub(crate) fn list(
         &self,
         label: Label,
@@ -313,8 +318,9 @@ fn set_member<T: Ord>(set: &mut BTreeSet<T>, item: T, is_member: bool) {
     };
 }
 
-/// Returns whether a shard may have missed deletions. SCM keeps none for a shard whose disk is out of
-/// service, so only a comparison with OM's blocks can remove them after the disk has returned.
+/// Returns whether a shard may have missed deletions. SCM does not keep transactions for a shard
+/// whose disk is out of service, so only reconciliation can remove those blocks after the disk
+/// returns.
 fn has_surplus_blocks(container: &ContainerView<'_>) -> bool {
     let row = container.row;
     let counts = || container.readable().map(|(_, report)| report.block_count);
@@ -324,8 +330,8 @@ fn has_surplus_blocks(container: &ContainerView<'_>) -> bool {
         && counts().min() != counts().max()
 }
 
-/// Returns the labels that say what is known of a container's redundancy. Its health says what
-/// repair must do, and trusts datanodes that are away for a while.
+/// Returns the labels that describe a container's confirmed redundancy. They are stricter than its
+/// health, which drives repair and still counts datanodes that are briefly offline.
 fn redundancy(
     container: &ContainerView<'_>,
     is_short: bool,

@@ -1,6 +1,5 @@
-//! Says what is wrong with a container, and whether it depends on a datanode.
-//!
-//! Not here: what is done about it (`planner`).
+//! Classifies a container's health for operators, and determines whether it still depends on a
+//! given datanode. `planner` decides what to do about it.
 
 use std::collections::BTreeSet;
 
@@ -59,9 +58,9 @@ pub(super) fn is_damaged(container: &ContainerView<'_>) -> bool {
     container.valid().any(has_damage) || is_repair_due(container)
 }
 
-/// Whether too few healthy replicas of a container are elsewhere for `datanode` to go. A node that
-/// is being decommissioned is needed until its replica is dropped, because only that takes a
-/// read-back.
+/// Whether a container still needs `datanode`, because too few healthy replicas are elsewhere. A
+/// decommissioning datanode is needed until its replica is dropped, because only dropping requires
+/// a read-back.
 pub(crate) fn needs_datanode(container: &ContainerView<'_>, datanode: DatanodeId) -> bool {
     let ContainerView { cluster, row, .. } = container;
     if cluster.is_leaving(datanode) {
@@ -111,7 +110,7 @@ pub(crate) fn damaged_blocks(container: &ContainerView<'_>, scope: DamageScope) 
     let reports = container.valid().filter_map(|replica| replica.stored);
     let anywhere: BTreeSet<LocalId> =
         reports.flat_map(|report| report.unreadable.iter().copied()).collect();
-    // A block that every replica has damaged is often whole in their chunks together.
+    // A block that is damaged on every replica can often be reassembled from their intact chunks.
     let lost = || match is_repair_exhausted(container) {
         true => unreadable_blocks(container),
         false => Vec::new(),
@@ -130,8 +129,8 @@ pub(crate) fn damaged_blocks(container: &ContainerView<'_>, scope: DamageScope) 
     }
 }
 
-/// Returns the blocks that no reachable replica has whole, or too few shards. A replica that has
-/// not reported yet may have them all.
+/// Returns the blocks that are intact on no reachable replica, or on too few shards. Returns none
+/// if a reachable replica has not reported yet, because it may have them all.
 fn unreadable_blocks(container: &ContainerView<'_>) -> Vec<LocalId> {
     if container.row.is_retired() {
         return Vec::new();

@@ -1,10 +1,10 @@
-//! Begins the tasks in the queue for which disks have slots.
+//! Starts queued tasks when their disks have free slots. The workers in `server` call these methods
+//! and propose the returned commands.
 //!
-//! Invariant: a task begins only if the planner asks for it again, from the present row and
+//! A task may wait long enough to become obsolete, for example because a dead node has returned.
+//!
+//! Invariant: a task starts only if the planner requests it again, based on the current row and
 //! reports.
-//!
-//! Not here: evaluating containers (`evaluation`), the workers that call this and propose the
-//! commands (`server`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -33,30 +33,31 @@ use crate::nodes::{ClusterView, Fleet};
 use crate::schema::{ReplicaRow, ReplicaState, container};
 use crate::state::serving;
 
-/// Maximum number of tasks that one call begins. The next call follows at once.
+/// Maximum number of tasks that one call starts. If the limit is reached, the repair worker calls
+/// again immediately.
 pub(crate) const COMMANDS_MAX: usize = 64;
-/// Maximum number of tasks looked at in one turn. Heartbeats wait meanwhile.
+/// Maximum number of tasks examined in one call, during which heartbeats are blocked.
 const VISITS_MAX: usize = 2048;
-/// The same for conversions. Only a few can begin in a turn, and hardly any is blocked.
+/// Like `VISITS_MAX`, for conversions. Only a few can start per call, and they are rarely blocked.
 const CONVERSION_VISITS_MAX: usize = 256;
 /// A conversion without progress for this many milliseconds is not expected to free space soon.
 const CONVERSION_STALLED_MS: u64 = 60_000;
 
-/// The waiting and the running work of one term.
+/// The queued and running work of one Raft term.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationManager {
     pub(super) attention: Attention,
     pub(super) queue: TaskQueue,
     pub(crate) findings: ReplicationFindings,
     pub(crate) activity: Activity,
-    /// Whether the work of earlier terms has been looked up.
+    /// Whether the work started in earlier terms has been loaded from the rows.
     pub(super) has_begun: bool,
     /// The number of changes that only the audit has noticed.
     pub(crate) audit_findings: u64,
 }
 
 impl ReplicationManager {
-    /// Begins copies and reconstructions, at most one for each container.
+    /// Starts copies and reconstructions, at most one for each container.
     pub(crate) fn begin_copies(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -90,8 +91,8 @@ impl ReplicationManager {
         Ok(commands)
     }
 
-    /// Chooses anew which replicas get orders to repair blocks. It begins at a random container, so
-    /// that repairs that never finish do not hold up the others.
+    /// Selects again which replicas receive block repair orders. Starts at a random container, so
+    /// that repairs that never finish do not starve the others.
     pub(crate) fn choose_repairs(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -119,7 +120,7 @@ impl ReplicationManager {
         Ok(())
     }
 
-    /// Ends the read-backs that no longer count or are not needed, and begins new ones.
+    /// Discards read-backs that are outdated or no longer needed, and starts new ones.
     pub(crate) fn begin_read_backs(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -127,8 +128,8 @@ impl ReplicationManager {
         seed: u64,
     ) -> Result<(), StoreError> {
         for id in self.activity.read_backs.containers() {
-            // A result is kept during a copy, so that a copy that fails again and again is not read
-            // for each time.
+            // Keep the result during a copy, so that a repeatedly failing copy does not need a new
+            // read-back each time.
             let is_kept = container(rows, id)?.is_some_and(|row| {
                 let container = ContainerView::new(cluster, id, &row);
                 (container.is_copying() || awaits_read_back(&container, &self.activity))
@@ -159,7 +160,7 @@ impl ReplicationManager {
         Ok(())
     }
 
-    /// Begins conversions to the cluster's code.
+    /// Starts conversions to the cluster's code.
     pub(crate) fn begin_conversions(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -172,8 +173,8 @@ impl ReplicationManager {
             return Ok(commands);
         };
 
-        // Find the containers that have no other copy on STANDBY, and whose disks repair does not
-        // use.
+        // Find the containers that have no STANDBY container with replicas, and whose disks are not
+        // busy with repair.
         let mut slots = DiskSlots::load(cluster, &self.activity);
         let (mut found, mut waits_for_repair) = (Vec::new(), false);
         self.offer(cluster, rows, &(kind..=kind), next, |_, container| {
@@ -214,7 +215,8 @@ impl ReplicationManager {
             let container = ContainerView::new(cluster, id, &row);
             let Some(members) = choose_members(&container, goal.code, &slots, random.next_u64())
             else {
-                // Only shards need space by their size, so only then may another container fit.
+                // Only a coded source needs free space according to its size, so only then might
+                // another container fit.
                 if row.is_coded() {
                     continue;
                 }
@@ -230,7 +232,7 @@ impl ReplicationManager {
         Ok(commands)
     }
 
-    /// Begins moves from full datanodes to empty ones. Returns their commands and their bytes.
+    /// Starts moves from full datanodes to empty ones. Returns their commands and their bytes.
     pub(crate) fn begin_moves(
         &mut self,
         cluster: &ClusterView<'_>,
@@ -242,7 +244,7 @@ impl ReplicationManager {
         Ok((copies.into_iter().map(Command::BeginCopy).collect(), bytes))
     }
 
-    /// Records the progress of the copies and conversions under way.
+    /// Records the progress of the copies and conversions in progress.
     pub(crate) fn watch(
         &mut self,
         fleet: &mut Fleet,
@@ -290,7 +292,7 @@ impl ReplicationManager {
     }
 
     /// Evaluates each container again, and calls `begin` if it still has a task of these kinds.
-    /// That returns whether to go on.
+    /// `begin` returns whether to continue with the next container.
     fn offer(
         &mut self,
         cluster: &ClusterView<'_>,

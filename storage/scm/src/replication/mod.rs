@@ -1,23 +1,36 @@
-//! The replication manager: keeps every container at its redundancy, and moves and converts data.
+//! The replication manager: maintains the redundancy of every container, rebalances disks, and
+//! converts containers to shards.
+//!
+//! Copies, repairs, verification and conversions compete for the same disks. When a disk fails,
+//! many containers need work at the same time. Starting all of it would overload the remaining
+//! disks, and processing it in id order would make a container with one replica left wait behind
+//! those that still have two. Deciding what is needed is therefore separate from deciding when to
+//! do it:
+//!
+//! 1. An event, such as a report or a changed row, marks a container for evaluation.
+//! 2. The *planner* examines that container alone. It returns Raft commands, which are proposed
+//!    immediately, and *tasks*, which need disk I/O.
+//! 3. Tasks wait in one priority queue, ordered by kind and then by the risk of data loss.
+//! 4. A task starts when its disks have a free *slot*, which is the per-disk concurrency limit.
 //!
 //! ```text
 //!   a report, a changed row, a changed datanode, a timer --marks--> attention
-//!   row + reports --planner--> commands (proposed at once)
+//!   row + reports --planner--> commands (no slot needed)
 //!                          |-> findings (status), and the orders that each datanode is due
 //!                          \-> tasks --> queue, by risk --manager--> a free slot on each disk
 //! ```
 //!
-//! * `attention`: which containers are evaluated next. `evaluation` does that, and `findings` keeps
-//!   the sums.
-//! * `planner`: says what one container needs. `health` says what operators see of it.
-//! * `queue`, `slots`, `backoff`: which task is next, and whether it may begin. `manager` joins
-//!   them.
-//! * `copies`, `block_repair`, `read_back`, `conversion`, `rebalance`: one kind of task each.
+//! Only the commands are logged. A new leader rebuilds the rest from rows and reports.
 //!
-//! Decisions depend only on rows, reports, settings, a seed and the time. `apply` checks them
-//! again. See design 0046.
+//! * `attention` tracks which containers to evaluate, `evaluation` evaluates them, and `findings`
+//!   aggregates the results for status.
+//! * `planner` determines what one container needs. `health` classifies it for operators.
+//! * `queue`, `slots` and `backoff` determine which task may start next. `manager` starts it.
+//! * `copies`, `block_repair`, `read_back`, `conversion` and `rebalance` each implement one kind of
+//!   work.
 //!
-//! Not here: which replicas count (`containers`), orders to datanodes (`orders`).
+//! Decisions depend only on rows, reports, settings, a seed and the time, and `apply` validates
+//! them again. See docs/design/replication.md#planning-and-scheduling.
 
 pub(crate) mod activity;
 mod attention;

@@ -1,24 +1,43 @@
-//! The planner: says what one container needs. It does no I/O and changes nothing.
+//! The planner: determines what one container needs. It does no I/O and modifies nothing.
+//!
+//! Replacing a replica takes several steps, and between any two of them a node may fail or return,
+//! or the leader may change. A stored multi-step procedure would need recovery logic for each case.
+//! The planner is instead a reconciliation function: it compares the desired redundancy with the
+//! current row and reports, and returns only the next step. It runs again whenever these change.
 //!
 //! ```text
 //!   under-replicated --BeginCopy, RebuildShard--> COPYING
-//!   COPYING --verified: EndCopy; given up: KeepReplica or DeleteReplicas-->
+//!   COPYING --verified: EndCopy; abandoned: KeepReplica or DeleteReplicas-->
 //!   enough are healthy --read-back--> DeleteReplicas of the surplus
 //! ```
 //!
-//! Invariants:
-//! * A replica is dropped only while enough *others* of its shard were reported healthy in this
-//!   leader's term, by nodes that still send heartbeats.
-//! * A sealed replica that can be read is invalidated or dropped only if those that stay have read
-//!   back every live chunk that it can read (`ReadBacks::may_give_up`). A copy that is given up
-//!   deletes only itself.
-//! * A container that has one replica only because of the store's default is raised to three
-//!   whenever that default is three. This is a standing rule and not an event, so it also covers
-//!   late writes and restored metadata.
-//! * No replica is invalidated because its datanode is away. It cannot have missed a committed block,
-//!   so it serves again as soon as the datanode is back, unless another has replaced it by then.
+//! For example, a sealed container has replicas on A, B and C, and an operator decommissions C:
 //!
-//! Not here: when a task begins (`manager`), on which datanodes (`copies`, `conversion`).
+//! 1. Only A and B count towards redundancy, so the plan has a `Replicate` task. When slots are
+//!    free, the manager logs a COPYING replica on D.
+//! 2. D reports a verified copy. The plan has the command `EndCopy`, which makes it VALID.
+//! 3. A, B and D are healthy, so C is surplus. The plan has a `ReadBack` task.
+//! 4. The read-back shows that C has nothing that the others lack. The plan has `DeleteReplicas`.
+//! 5. C no longer reports the replica. The plan has `ForgetReplicas`, which removes it from the
+//!    row.
+//!
+//! If the operator recommissions C during step 1, nothing has to be rolled back: the next plan
+//! finds that the copy is unnecessary and abandons it.
+//!
+//! Invariants:
+//! * A replica is dropped only while enough *other* replicas (of the same shard, if coded) were
+//!   reported healthy in this leader's term, by datanodes that still send heartbeats.
+//! * A readable, sealed replica is invalidated or dropped only if the remaining ones have read back
+//!   every live chunk that it can read (`ReadBacks::may_give_up`). Abandoning a copy deletes only
+//!   that copy.
+//! * A container that has one replica only because of the cluster's default is raised to three
+//!   whenever that default is three. This is checked in every plan, so it also covers late writes
+//!   and restored metadata.
+//! * A replica is never invalidated because its datanode is offline. It cannot have missed a block
+//!   that OM committed, so it serves again as soon as the datanode returns, unless it has been
+//!   replaced.
+//!
+//! `manager` decides when a task starts, and `copies` and `conversion` choose its datanodes.
 
 use wire::ids::{DatanodeId, Generation};
 use wire::scm::{ContainerState, ReplicaCondition};
@@ -43,7 +62,7 @@ use crate::schema::ReplicaState;
 pub(crate) struct Plan {
     /// Whether it must be closed. One command closes many containers.
     pub(crate) must_close: bool,
-    /// Commands that take no slot on a disk, and are proposed at once.
+    /// Commands that need no disk slot, and are proposed immediately.
     pub(crate) commands: Vec<Command>,
     /// Work that waits in the queue.
     pub(crate) tasks: Vec<Task>,
@@ -129,7 +148,7 @@ fn tasks(
         }
     }
 
-    // Repairs take turns, so all have the same margin.
+    // Block repairs are scheduled in rotation, so all have the same margin.
     if is_repair_due(container) {
         add(TaskKind::RepairBlocks, 0);
     }
@@ -165,8 +184,8 @@ pub(super) fn awaits_read_back(container: &ContainerView<'_>, activity: &Activit
             || !broken_in_the_way(container).is_empty())
 }
 
-/// Invalidates plain replicas of a container that is written to or being sealed, if their nodes have
-/// lost them. A replica on a node that still reports must remain.
+/// Invalidates the lost plain replicas of an OPEN or CLOSING container, provided that a reachable
+/// replica remains on a datanode that has reported to this leader.
 fn invalidate_lost(container: &ContainerView<'_>) -> Option<Command> {
     if container.row.is_coded() {
         return None;
@@ -191,14 +210,15 @@ fn invalidate_broken(container: &ContainerView<'_>, activity: &Activity) -> Opti
 
     let mut out = broken_in_the_way(container);
     out.retain(|replica| activity.read_backs.may_give_up(container, replica.datanode, &readable));
-    // One at a time, so that the other still serves what it can read.
+    // Invalidate one at a time, so that the others keep serving their intact blocks.
     out.truncate(1);
     out.extend(container.valid().filter(|replica| replica.health == ReplicaHealth::Gone));
     invalidate(container, &out)
 }
 
-/// Returns the broken plain replicas whose own nodes must take the new ones, because no other node
-/// can. Otherwise they stay VALID until they are replaced, because they can be read in part.
+/// Returns the corrupt plain replicas that must be rebuilt on the datanode where they are. This
+/// happens when no other datanode can accept a replica, as in a three-node cluster. Other corrupt
+/// replicas stay VALID until they are replaced, because they are still partly readable.
 fn broken_in_the_way<'a>(container: &'a ContainerView<'a>) -> Vec<&'a Replica<'a>> {
     let broken = container.valid().filter(|replica| {
         replica.health == ReplicaHealth::Broken
@@ -239,8 +259,8 @@ fn reinstate(container: &ContainerView<'_>, activity: &Activity) -> Option<Comma
     }))
 }
 
-/// Makes verified copies VALID. Gives up copies that failed, stalled, lost their source or are not
-/// needed.
+/// Makes verified copies VALID. Abandons copies that have failed, stalled, lost their source or are
+/// no longer needed.
 fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command> {
     let ContainerView { cluster, id, row, .. } = *container;
     let (mut commands, mut given_up) = (Vec::new(), Vec::new());
@@ -256,8 +276,8 @@ fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command
         let has_source = row.has_source(copy);
 
         if let Some(report) = verified.filter(|_| has_source) {
-            // Nothing is purged while a copy is under way, so the copy has done every purged
-            // deletion. The reported number may be lower, if the source lost it with its index.
+            // Nothing is purged during a copy, so the copy reflects every purged deletion. It may
+            // report a lower number if the source lost that number with its index.
             let deletion_done = report.deletion_done.max(row.purged_deletion);
             let end = command::EndCopy { container: id, datanode, generation, deletion_done };
             commands.push(Command::EndCopy(end));
@@ -265,8 +285,8 @@ fn end_copies(container: &ContainerView<'_>, activity: &Activity) -> Vec<Command
             || !has_source
             || !is_needed(container, copy, activity)
         {
-            // A drop would also remove the replica that the copy was to replace, or the copy that
-            // has replaced it.
+            // Dropping the copy would also delete an older replica that it was meant to replace, or
+            // the finished copy that has replaced it. If either may exist, keep it as INVALID.
             let has_nothing_else = cluster.fleet.node(datanode).is_some()
                 && copy.stored.is_none()
                 && !cluster.fleet.has_up_to(
@@ -326,7 +346,7 @@ fn surplus(container: &ContainerView<'_>, activity: &Activity) -> Vec<(DatanodeI
             continue;
         }
 
-        // None of these is in `healthy`.
+        // Replicas that are invalid, lost or leaving. None of these is in `healthy`.
         let replaced = container.shard(index).filter(|replica| match replica.health {
             ReplicaHealth::NotValid => replica.state == ReplicaState::Invalid,
             ReplicaHealth::Broken | ReplicaHealth::Gone => true,
@@ -335,8 +355,8 @@ fn surplus(container: &ContainerView<'_>, activity: &Activity) -> Vec<(DatanodeI
         });
         surplus.extend(replaced.map(|replica| replica.key()));
 
-        // Of too many healthy ones, first those go without which the others are spread best, then
-        // the one that the balancer moves, then those on the fullest nodes.
+        // Among surplus healthy replicas, drop the one that contributes least to the spread. Break
+        // ties by the source of a balancer move, and then by the fullest datanode.
         let moved_from = activity.moves.get(id).map(|moved| moved.from);
         let free_millionths = |datanode| {
             let available = u128::from(cluster.available_bytes(datanode)?);
@@ -363,10 +383,11 @@ fn delete(
         .then_some(Command::DeleteReplicas(command::DeleteReplicas { container, replicas }))
 }
 
-/// Forgets DELETING replicas that their nodes no longer report, and those on forgotten nodes, which
-/// never will. If such a node returns, its replica is listed again as INVALID. A copy that never
-/// began stays listed while the node has the replica that the copy was to replace, because nothing
-/// else has that one deleted.
+/// Removes DELETING replicas from the row once their datanodes no longer report them, or have been
+/// removed from the cluster. If a removed datanode returns, its replica is listed again as INVALID.
+///
+/// A copy that never started stays listed while its datanode has the older replica that it was
+/// meant to replace, because nothing else would cause that replica to be deleted.
 fn forget_dropped(container: &ContainerView<'_>) -> Option<Command> {
     let ContainerView { cluster, id, .. } = *container;
     let gone = container.in_state(ReplicaState::Deleting).filter(|replica| {

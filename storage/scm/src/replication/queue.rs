@@ -1,7 +1,20 @@
-//! The tasks that wait for slots on disks, ordered by the risk to their data.
+//! The priority queue of tasks that wait for disk slots.
 //!
-//! Invariant: the queue decides only when a container is looked at. The planner evaluates it again
-//! from the present row and reports before a task begins.
+//! Tasks are ordered by kind, and then by *margin*, which for copies is the number of further
+//! replicas that the container can lose. A container with one replica left (margin 0) is thus
+//! copied before one with two (margin 1), and both before a container that is merely misplaced.
+//!
+//! Each round examines a bounded number of tasks, so strict priority order would cause head-of-line
+//! blocking. If the most urgent tasks all read from one busy disk, the other disks would stay idle.
+//! Two rules prevent this:
+//!
+//! * `window` fills only half of a round from the head of the queue. The other half goes
+//!   round-robin through the remaining tasks.
+//! * A task that cannot start even with a free slot leaves the queue until its container is
+//!   evaluated again (`Deferral::Blocked`).
+//!
+//! Invariant: the queue affects only when a container is examined. Before a task starts, the
+//! planner evaluates the container again with its current row and reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -16,14 +29,14 @@ pub(crate) enum TaskKind {
     Replicate,
     /// Copies a replica of a mis-replicated container to a better place.
     Spread,
-    /// Has replicas fetch their damaged or missing blocks.
+    /// Makes replicas fetch their damaged or missing blocks.
     RepairBlocks,
-    /// Proves that a replica can be given up.
+    /// Verifies that a replica can be dropped without losing data.
     ReadBack,
     /// Converts a container to the cluster's code.
     Convert,
-    /// Moves a replica to an emptier datanode. Such tasks take slots but are never queued, because
-    /// the balancer looks for them only when slots are free.
+    /// Moves a replica to an emptier datanode. These tasks use slots but are never queued, because
+    /// the balancer searches for moves only when slots are free.
     Rebalance,
 }
 
@@ -31,13 +44,13 @@ pub(crate) enum TaskKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Task {
     pub(crate) kind: TaskKind,
-    /// How far the container is from harm, compared with others of the same kind. For most kinds
-    /// this is the number of replicas that may still be lost.
+    /// The priority among tasks of the same kind, lowest first. Usually the number of replicas that
+    /// the container can still lose. For a conversion, the free bytes on its fullest disk.
     pub(crate) margin: u64,
     pub(crate) container: ContainerId,
 }
 
-/// Why a task has not begun.
+/// Why a task could not start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deferral {
     /// It waits for a slot, and keeps its place in the queue.
@@ -68,9 +81,9 @@ impl TaskQueue {
         }
     }
 
-    /// Returns the containers of up to `max` tasks of some kinds. Half of them are the most urgent
-    /// ones. The rest of the queue takes turns in the other half, because all those may wait for the
-    /// same disk.
+    /// Returns the containers of up to `max` tasks of these kinds. The first half are the most
+    /// urgent tasks. Those may all be waiting for the same disk, so the second half goes
+    /// round-robin through the rest of the queue.
     pub(crate) fn window(
         &mut self,
         kinds: &RangeInclusive<TaskKind>,

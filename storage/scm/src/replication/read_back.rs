@@ -1,4 +1,13 @@
-//! Read-backs: the proof that a replica can be given up without losing a chunk.
+//! Read-back: verifies that a replica can be dropped without losing data.
+//!
+//! Counting healthy replicas is not enough, because "healthy" only means that no damage has been
+//! detected yet. Suppose that A is being decommissioned, and block 7 is silently corrupt on B and
+//! C. SCM copies B to D, sees three healthy replicas, and drops A, which had the last good copy of
+//! block 7. Comparing the replicas with each other does not solve this. They legitimately differ by
+//! uncommitted and deleted blocks, and only OM knows which blocks are live.
+//!
+//! So before a replica with data is dropped, invalidated or overwritten, all reachable replicas of
+//! the sealed container read every live block from disk:
 //!
 //! ```text
 //!   Listing --OM sends a page of live blocks--> Reading
@@ -6,26 +15,33 @@
 //!   Confirming --OM says which of the unreadable blocks are still live--> Done
 //! ```
 //!
-//! A report shows only the damage that somebody has met, and only OM knows which blocks a replica
-//! should have. So all reachable replicas of a sealed container read OM's live blocks from their
-//! disks. The result is a list of *unreadable sets*: blocks with chunks that some replicas could
-//! not read, grouped by the replicas that could. A block can be in several unreadable sets.
+//! The last stage is needed because a block that was deleted after OM listed it also appears to be
+//! missing.
 //!
-//! Only shards with several replicas are read, and each replica is compared with the others of its
-//! shard. All plain replicas belong to one shard.
+//! The result is a collection of *unreadable sets*. Each contains the blocks with a chunk (the 64
+//! KiB unit of checksums) that some replicas could not read, and is keyed by the datanodes that
+//! could read that chunk. A block can be in several sets. `may_give_up` denies the removal of a
+//! replica if it may hold a chunk that none of the remaining replicas has read.
 //!
-//! Only the leader's memory holds this. A new leader reads again before it gives anything up.
+//! In the example, the result is `{A} -> block 7`, so A is kept. The datanodes report the damage
+//! that they found, and `block_repair` fetches block 7 from A. The repair invalidates the result. A
+//! second read-back finds nothing unreadable, and A is dropped.
+//!
+//! Only shards with several replicas are read, and a replica is compared only with others of the
+//! same shard. A container without erasure coding counts as one shard. Results exist only in the
+//! leader's memory, so a new leader repeats the read-back before it drops anything.
 //!
 //! Invariants:
-//! * A replica that has not answered for every page proves nothing, and may hold any block.
-//! * A result counts only while the replicas and their nodes are as they were when the read-back
-//!   began. So it is never older than the reason to give a replica up.
-//! * An answer counts only for the ticket that it was asked with.
-//! * Only the container's OM group lists its blocks. Nothing is given up on a list that the group
-//!   made while it was unconfirmed.
+//! * A replica that has not responded for every page proves nothing, and is assumed to hold any
+//!   block.
+//! * A result is valid for at most an hour, and only while the replicas and their datanodes are
+//!   unchanged since the read-back started. It is therefore never older than the reason for
+//!   dropping a replica.
+//! * Each request has a *ticket* (a request id). A response with another ticket is ignored.
+//! * Only the container's OM group lists its blocks. No replica is dropped based on a list that the
+//!   group produced after a recovery that no operator has confirmed yet.
 //!
-//! Not here: which replicas should go (`planner`), the weekly check that blocks exist
-//! (`containers::checks`).
+//! `planner` decides which replicas should be dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,12 +57,12 @@ use crate::nodes::Liveness;
 use crate::schema::{OperationalState, ReplicaState};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Maximum number of lists that OM is asked for at once. It makes them one after the other.
+/// Maximum number of block lists requested from OM at a time. OM produces them sequentially.
 const LISTS_MAX: usize = 256;
-/// Nanoseconds after which a read-back goes on without a replica that has not read its page. Its
-/// disk may hang.
+/// Nanoseconds after which a read-back continues without a replica that has not read its page. Its
+/// disk may be hung.
 const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
-/// Maximum age in nanoseconds of a result by which a replica is given up.
+/// Maximum age in nanoseconds of a result that allows a replica to be dropped.
 const RESULT_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
 /// Nanoseconds after which OM is asked again whether the blocks of an unreadable set are live.
 /// Their keys may have been deleted.
@@ -54,12 +70,12 @@ const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
 /// Nanoseconds of silence after which an OM group counts as down. An election takes less.
 const GROUP_SILENCE_NS: u64 = 20 * SECOND_NS;
 
-/// The read-backs of one leader: those under way, and results that are still needed.
+/// One leader's running read-backs, and the results that are still needed.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBacks {
     by_container: BTreeMap<ContainerId, ReadBack>,
     contacts: BTreeMap<OmGroupId, OmContact>,
-    /// The floors of the eras that groups have begun in this term.
+    /// The `floor` of each era that an OM group has started in this term (see `state::om_era`).
     era_floors: BTreeMap<OmGroupId, u64>,
 }
 
@@ -80,8 +96,8 @@ struct ReadBack {
     replicas: BTreeMap<DatanodeId, ReplicaFacts>,
     /// The replicas that have read every page so far.
     readers: BTreeMap<DatanodeId, Generation>,
-    /// Names the present question to OM or the datanodes. It begins at a random number and changes
-    /// with each question.
+    /// The id of the current request to OM or the datanodes. It starts at a random number and is
+    /// incremented at each stage.
     ticket: u64,
     stage: ReadBackStage,
     /// When the stage began.
@@ -109,7 +125,7 @@ struct ReplicaFacts {
 
 #[derive(Debug)]
 enum ReadBackStage {
-    /// Waits for OM's page that begins with this id.
+    /// Waits for OM's page that starts with this id.
     Listing(LocalId),
     /// Waits until each reader has said which blocks of the page it cannot read.
     Reading {
@@ -122,7 +138,7 @@ enum ReadBackStage {
     Done,
 }
 
-/// The blocks that a replica could not read whole, each with its intact chunks.
+/// The blocks that a replica could not read completely, each with its intact chunks.
 type UnreadableBlocks = BTreeMap<LocalId, BTreeSet<u32>>;
 
 /// Live blocks with a chunk that the same replicas could not read.
@@ -136,8 +152,8 @@ struct UnreadableSet {
 }
 
 impl ReadBacks {
-    /// Forgets what earlier eras of a group have said. It counts as down until this one asks for
-    /// tickets. Returns whether the era is new.
+    /// Discards the read-backs from earlier eras of a group. The group counts as down until its new
+    /// era calls `SyncLeases`. Returns whether the era is new.
     pub(crate) fn begin_era(&mut self, OmEra { group, floor }: OmEra) -> bool {
         let is_new = self.era_floors.get(&group) < Some(&floor);
         if is_new {
@@ -148,8 +164,8 @@ impl ReadBacks {
         is_new
     }
 
-    /// Records that a group asks for tickets. Its read-backs begin again when it is recovered or
-    /// confirmed, so that no ticket or result outlasts that.
+    /// Records a `SyncLeases` call from a group. When the group enters or leaves the unconfirmed
+    /// state, its read-backs are discarded, so that no ticket or result survives the change.
     pub(crate) fn record_contact(&mut self, era: OmEra, is_unconfirmed: bool, at_ns: u64) {
         let OmEra { group, floor } = era;
         // A call may have been admitted just before its era ended.
@@ -162,21 +178,24 @@ impl ReadBacks {
         self.contacts.insert(group, OmContact { at_ns, is_unconfirmed });
     }
 
-    /// Whether a container's group has called lately. A group that is down sends no lists, and
-    /// datanodes delete and overwrite nothing of it, so such work would only take slots from the
-    /// other groups. Group 0 always counts as up, because these cannot work without it.
+    /// Whether a container's OM group has called recently.
+    ///
+    /// A group that is down sends no block lists, and datanodes neither delete nor overwrite its
+    /// data, so tasks for its containers would only take slots from other groups. Group 0 always
+    /// counts as up, because the other groups cannot work without it.
     pub(crate) fn is_group_up(&self, id: ContainerId, now_ns: u64) -> bool {
         let is_recent = |it: &OmContact| now_ns.saturating_sub(it.at_ns) < GROUP_SILENCE_NS;
         id.group().is_first() || self.contacts.get(&id.group()).is_some_and(is_recent)
     }
 
-    /// Whether no replica of a container can be given up, because its group is down or unconfirmed.
+    /// Whether no replica of a container may be dropped, because its group is down or unconfirmed.
     pub(crate) fn awaits_group(&self, id: ContainerId, now_ns: u64) -> bool {
         !self.is_group_up(id, now_ns) || self.is_unconfirmed(id.group())
     }
 
-    /// Whether the replicas in `staying` have read back every live chunk that the one on `leaving`
-    /// may still read. Every decision that gives up a replica with data asks this.
+    /// Whether the replicas in `staying` have read back every live chunk that the replica on
+    /// `leaving` may still be able to read. Every decision to discard a replica with data must
+    /// check this.
     pub(crate) fn may_give_up(
         &self,
         container: &ContainerView<'_>,
@@ -201,7 +220,8 @@ impl ReadBacks {
             .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
             .collect();
 
-        // A repair may still recover chunks that could not be checked because their list is damaged.
+        // Assume that it holds any chunk if it did not take part, or if a pending repair may still
+        // recover chunks that could not be verified because their chunk list is damaged.
         let may_hold_any = !result.has_read(leaving) || awaits_repair(container);
         let would_be_lost = |locations: &BTreeSet<DatanodeId>| {
             locations.is_disjoint(&staying) && (locations.contains(&leaving) || may_hold_any)
@@ -230,16 +250,16 @@ impl ReadBacks {
             && result.unreadable_sets.keys().any(is_last)
     }
 
-    /// Returns the margin of a new read-back in the queue. `None` if one is under way or has a
-    /// recent result. Outdated results come last, so that containers which cannot be repaired do
-    /// not hold up the others.
+    /// Returns the queue priority for a new read-back, or `None` if one is running or has a recent
+    /// result. Containers with an expired result come last, so that those that cannot be repaired
+    /// do not starve the others.
     pub(crate) fn margin(&self, container: &ContainerView<'_>) -> Option<u64> {
         let Some(known) = self.current(container) else { return Some(container.spare() as u64) };
         let is_outdated = known.age_ns(container.cluster.now_ns) >= RESULT_AGE_MAX_NS;
         (known.is_done() && is_outdated).then_some(u64::from(u8::MAX) + known.since_ns)
     }
 
-    /// Begins a read-back. It replaces an earlier one of the container.
+    /// Starts a read-back, replacing any earlier one of the container.
     pub(crate) fn begin(&mut self, container: &ContainerView<'_>, ticket: u64) {
         let ContainerView { cluster, id, row, .. } = container;
         let origin = if wire::planted::read_back_of_coded_id() { *id } else { row.origin(*id) };
@@ -262,7 +282,7 @@ impl ReadBacks {
         self.current(container).is_some()
     }
 
-    /// Returns each datanode once for every read-back under way that it takes part in.
+    /// Returns each datanode once for every running read-back that it takes part in.
     pub(crate) fn busy_readers(&self) -> impl Iterator<Item = DatanodeId> {
         self.by_container
             .values()
@@ -282,8 +302,8 @@ impl ReadBacks {
         }
     }
 
-    /// Returns the lists to ask OM for. Read-backs under way come first, then the unreadable sets
-    /// that have waited longest.
+    /// Returns the block lists to request from OM. Running read-backs come first, followed by the
+    /// unreadable sets that were confirmed longest ago.
     pub(crate) fn wanted_lists(&self, group: OmGroupId, now_ns: u64) -> Vec<BlockListRequest> {
         let own = self.by_container.values().filter(|read_back| read_back.is_listed_by(group));
         let wanted = own.filter_map(|read_back| {
@@ -309,7 +329,8 @@ impl ReadBacks {
         wanted.into_iter().map(|(_, list)| list).take(LISTS_MAX).collect()
     }
 
-    /// Records a list that OM was asked for. Returns the container that is read by it.
+    /// Records a block list that was requested from OM. Returns the container whose read-back
+    /// requested it.
     pub(crate) fn record_list(&mut self, list: LiveBlockList, now_ns: u64) -> Option<ContainerId> {
         let asked = self.by_container.iter_mut().find(|(_, read_back)| {
             (read_back.origin, read_back.ticket) == (list.blocks.container, list.ticket)
@@ -425,7 +446,8 @@ impl ReadBack {
         (self.stage, self.since_ns, self.ticket) = (stage, now_ns, self.ticket.wrapping_add(1));
     }
 
-    /// Records the unreadable sets of the page and goes on, if all readers have answered.
+    /// Once all readers have responded, records the unreadable sets of the page and advances to the
+    /// next stage.
     fn end_page(&mut self, now_ns: u64) {
         let ReadBackStage::Reading { page, unreadable } = &self.stage else { return };
         if unreadable.len() < self.readers.len() {
@@ -464,8 +486,8 @@ impl ReadBack {
             if !set.blocks.is_disjoint(&live) {
                 set.confirmed_ns = Some(now_ns);
             }
-            // The unreadable set may have further blocks, or a replica that it has held back would
-            // go by an old result.
+            // Start over if the set was truncated and may have further blocks, or if a replica that
+            // it protected would now be dropped based on an old result.
             if set.blocks.is_empty() && (set.is_truncated || was_done) {
                 return false;
             }
@@ -516,8 +538,9 @@ fn facts(container: &ContainerView<'_>) -> BTreeMap<DatanodeId, ReplicaFacts> {
     facts.collect()
 }
 
-/// Returns the different sets of datanodes that can read a chunk of the block. The set of those that
-/// have all of it is always among them, and stands for the chunks that no damaged replica has.
+/// Returns, for the chunks of a block, the distinct sets of datanodes that can read them. The
+/// result always includes the set of datanodes that have the entire block, which represents the
+/// chunks that no damaged replica has.
 fn chunk_locations(
     unreadable: &BTreeMap<DatanodeId, UnreadableBlocks>,
     local: LocalId,

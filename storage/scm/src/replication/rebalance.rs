@@ -1,18 +1,18 @@
-//! The balancer moves sealed replicas from full datanodes to empty ones.
+//! The balancer moves sealed replicas from full datanodes to emptier ones, for example after a disk
+//! is added.
 //!
-//! A *move* is an ordinary copy that makes a container one replica too wide. The planner then
-//! drops the replica that the move names, after the same read-back as for any surplus replica.
-//! So the balancer itself deletes nothing.
+//! A *move* is an ordinary copy that gives a container one replica too many. The planner then drops
+//! the source, after the same read-back as for any surplus replica. The balancer itself deletes
+//! nothing.
 //!
-//! Moves are not logged. A new leader gives up the copies that it does not know, and drops the
-//! replica on the fullest datanode where a copy was complete.
+//! The copy is logged, but the fact that it belongs to a move is not. A new leader therefore
+//! abandons unfinished moves. If the copy was complete, the leader drops a surplus replica by the
+//! usual rules, which prefer the fullest datanode.
 //!
 //! Invariants:
-//! * A move never makes its target fuller than its source, so no replica moves back.
-//! * A move never leaves a container in fewer racks or nodes.
-//! * No move begins while any other copy or a conversion is under way (`slots`).
-//!
-//! Not here: copying and dropping (`planner`), the disks within one datanode.
+//! * A move never makes its target fuller than its source, so replicas do not oscillate.
+//! * A move never reduces the number of racks or nodes that a container spans.
+//! * No move starts while a conversion or a copy that is not a move is running (see `slots`).
 
 use std::collections::BTreeMap;
 
@@ -32,16 +32,16 @@ use crate::containers::{ContainerView, Replica};
 use crate::nodes::ClusterView;
 use crate::schema::{ReplicaState, container};
 
-/// Replicas move between datanodes whose used space differs by more than this part of their size.
+/// Replicas move between datanodes whose utilization (0 to 1) differs by more than this.
 const USAGE_DIFFERENCE_MAX: f64 = 0.10;
-/// Maximum number of containers looked at in one round. Heartbeats wait meanwhile.
+/// Maximum number of containers examined in one round, during which heartbeats are blocked.
 const VISITS_MAX: usize = 4096;
-/// Maximum number of containers looked at for one pair of datanodes.
+/// Maximum number of containers examined for one pair of datanodes.
 const PAIR_VISITS_MAX: usize = 128;
 /// About how many bytes a block takes on a disk beyond its length.
 const BLOCK_OVERHEAD_BYTES: u64 = 4096;
 
-/// The space of a datanode once the moves under way are done.
+/// The projected space usage of a datanode after the running moves finish.
 #[derive(Debug, Clone, Copy)]
 struct DatanodeUsage {
     id: DatanodeId,
@@ -60,7 +60,7 @@ impl DatanodeUsage {
     }
 }
 
-/// Forgets the moves that have ended, and begins up to `max` new ones. Returns their copies.
+/// Removes finished moves, and starts up to `max` new ones. Returns their copy commands.
 pub(super) fn rebalance(
     cluster: &ClusterView<'_>,
     rows: &impl Rows,
@@ -77,8 +77,8 @@ pub(super) fn rebalance(
     nodes.sort_by(|a, b| b.used().total_cmp(&a.used()));
     let (mut copies, mut visits_left) = (Vec::new(), VISITS_MAX);
 
-    // Pairs between which nothing may move could use up all visits. So if there are enough of them
-    // for that, the first source changes with each round.
+    // Pairs without a movable replica could use up the budget of `VISITS_MAX`. If there are enough
+    // pairs for that, start at a random source in each round.
     let has_many_pairs = nodes.len().pow(2) / 2 > VISITS_MAX / PAIR_VISITS_MAX;
     let first = if has_many_pairs { seed as usize % nodes.len() } else { 0 };
     for from in (first..nodes.len()).chain(0..first) {
@@ -93,7 +93,8 @@ pub(super) fn rebalance(
             let found = find_move(cluster, rows, activity, pair, seed, &mut visits_left)?;
             let Some((copy, bytes)) = found else { continue };
 
-            // The move is known before its copy is logged. Otherwise the copy would be given up.
+            // Record the move before its copy is logged. Otherwise the planner would abandon the
+            // copy as unnecessary.
             nodes[from].available_bytes += bytes;
             nodes[to].available_bytes -= bytes;
             slots.take(TaskKind::Rebalance, [source.id, target.id]);
@@ -109,8 +110,8 @@ pub(super) fn rebalance(
     Ok(copies)
 }
 
-/// Keeps the moves whose containers are still too wide and on both datanodes, and pauses the
-/// targets of those that have failed.
+/// Keeps the moves whose containers still have an extra replica and are on both datanodes. Starts a
+/// backoff for the targets of failed moves.
 fn end_moves(rows: &impl Rows, activity: &mut Activity, now_ns: u64) -> Result<(), StoreError> {
     let mut moves = BTreeMap::new();
     for (id, moved) in &activity.moves {
@@ -191,7 +192,8 @@ fn find_move(
     Ok(None)
 }
 
-/// Whether a container is whole and at rest, and loses nothing if its replica moves.
+/// Whether a container is healthy, has no other work pending, and is spread no worse after the
+/// move.
 fn may_move(container: &ContainerView<'_>, from: DatanodeId, to: DatanodeId) -> bool {
     let ContainerView { cluster, id, row, .. } = container;
     let is_intact = |replica: &Replica<'_>| {

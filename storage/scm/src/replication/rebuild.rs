@@ -1,4 +1,5 @@
-//! Measures how far a rebuild has come, for operators. Nothing is decided by it.
+//! Estimates the progress and remaining time of a rebuild. This is only displayed to operators, and
+//! affects no decision.
 
 use wire::scm::operator::{CopyInfo, RebuildProgress};
 
@@ -21,7 +22,7 @@ impl RebuildMeter {
         }
     }
 
-    /// Lets time pass.
+    /// Advances the time, which counts only while copies are running.
     pub(crate) fn tick(&mut self, now_ms: u64, is_copying: bool) {
         self.copying_ms += self.copied_at_ms.map_or(0, |then_ms| now_ms.saturating_sub(then_ms));
         self.copied_at_ms = is_copying.then_some(now_ms);

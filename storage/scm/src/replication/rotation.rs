@@ -1,14 +1,15 @@
-//! A set of containers that take turns.
+//! A set of containers that is traversed round-robin, so that bounded batches eventually reach
+//! every member.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use wire::ids::ContainerId;
 
-/// How far a walk has come that goes through the ids again and again. A later one sorts last.
+/// A position in a repeated scan over container ids. Later positions compare greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LapPosition {
-    /// How often it has begun anew.
+    /// The number of times that the scan has wrapped around.
     pub(super) laps: u64,
     /// The last id that it visited.
     pub(super) after: ContainerId,
@@ -21,7 +22,7 @@ impl LapPosition {
     }
 }
 
-/// Containers, and whose turn it is.
+/// A set of containers with a round-robin cursor.
 #[derive(Debug, Default)]
 pub(crate) struct Rotation {
     pub(super) ids: BTreeSet<ContainerId>,
@@ -29,19 +30,20 @@ pub(crate) struct Rotation {
 }
 
 impl Rotation {
-    /// Returns each container once, beginning with the one whose turn it is.
+    /// Returns each container once, starting after the cursor.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ContainerId> {
         let after = self.position.after;
         self.ids.range((Excluded(after), Unbounded)).chain(self.ids.range(..=after)).copied()
     }
 
-    /// Records that a container has had its turn.
+    /// Advances the cursor to a container.
     pub(super) fn pass(&mut self, id: ContainerId) {
         self.position.laps += u64::from(id <= self.position.after);
         self.position.after = id;
     }
 
-    /// Returns up to `max` containers, whose turn is then over. They stay in the set.
+    /// Returns the next `max` containers at most, and advances the cursor past them. They stay in
+    /// the set.
     pub(super) fn next_turns(&mut self, max: usize) -> Vec<ContainerId> {
         let ids: Vec<_> = self.iter().take(max).collect();
         ids.iter().for_each(|id| self.pass(*id));

@@ -1,8 +1,9 @@
-//! Limits how much work each datanode takes part in. All limits are in [`DiskSlots::free`].
+//! Per-datanode concurrency limits for background work. A running task occupies one *slot* on each
+//! datanode that it uses. [`DiskSlots::free`] has all the limits.
 //!
-//! Copies, reconstructions, conversions and moves are *transfers*, and share the slots of a disk.
-//! The less urgent kinds may fill only a part of them. Repairs of blocks and read-backs have slots
-//! of their own, because they may wait long for OM or a peer and must not hold up a copy.
+//! Copies, reconstructions, conversions and balancer moves are *transfers*, and share the slots of
+//! a disk. The less urgent kinds may use only some of them. Block repairs and read-backs have
+//! separate slots, because they may wait a long time for OM or a peer, and must not delay a copy.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ use crate::schema::ReplicaState;
 /// Maximum number of tasks of one kind that a datanode takes part in. It would ignore further
 /// orders.
 const DATANODE_TASKS_MAX: usize = 64;
-/// Maximum number of read-backs that a datanode takes part in. It reads two at once, and the others
-/// wait for OM or for their turn.
+/// Maximum number of read-backs per datanode. It runs two concurrently, while the others are queued
+/// or wait for OM.
 const DATANODE_READ_BACKS_MAX: usize = 16;
 /// A conversion writes only to disks with fewer transfers than this. More would only make them
 /// seek.
@@ -30,7 +31,7 @@ const DISK_MOVES_MAX: usize = 2;
 struct DatanodeLoad {
     /// Transfers, as source or as target. A shard that is computed counts only at its target.
     transfers: usize,
-    /// Those of them that read a replica for a move. They do not hold up a conversion.
+    /// The transfers that read a replica for a move. They do not block a conversion.
     move_reads: usize,
     /// Whether it sends or receives data for an under-replicated or mis-replicated container.
     is_replicating: bool,
@@ -44,18 +45,18 @@ struct DatanodeLoad {
 pub(crate) struct DiskSlots<'a> {
     cluster: &'a ClusterView<'a>,
     loads: BTreeMap<DatanodeId, DatanodeLoad>,
-    /// Whether a transfer is under way that is no move.
+    /// Whether any transfer other than a move is running.
     has_other_transfers: bool,
 }
 
 impl<'a> DiskSlots<'a> {
-    /// Returns the slots of a cluster in which nothing is under way.
+    /// Returns the slots of a cluster with no running work.
     pub(crate) fn idle(cluster: &'a ClusterView<'a>) -> Self {
         Self { cluster, loads: BTreeMap::new(), has_other_transfers: false }
     }
 
-    /// Counts the work under way. Repairs of blocks are not counted, because they get their slots
-    /// anew in each turn.
+    /// Counts the running work. Block repairs are excluded, because their slots are reassigned in
+    /// each round.
     pub(crate) fn load(cluster: &'a ClusterView<'a>, activity: &Activity) -> Self {
         let mut slots = Self::idle(cluster);
         for (id, row) in activity.copying() {

@@ -1,4 +1,5 @@
-//! Corrects rows that do not list a container's replicas where the datanodes have them.
+//! Corrects container rows that disagree with where the datanodes report the replicas. This happens
+//! after a restore, or when a removed datanode returns.
 
 use store::{Rows, StoreError};
 use wire::ids::DatanodeId;
@@ -9,8 +10,8 @@ use crate::nodes::{ClusterView, ReportedReplica};
 use crate::schema::{ContainerRow, ReplicaRow, active_containers, container};
 use crate::state::last_restore;
 
-/// Returns the command that lists a readable replica if its container's row has none on that
-/// datanode. That happens when a forgotten node is back.
+/// Returns the command that records a readable replica as INVALID, if its container's row has no
+/// replica on that datanode. This happens when a removed datanode returns.
 pub(crate) fn keep_unlisted(
     row: &ContainerRow,
     datanode: DatanodeId,

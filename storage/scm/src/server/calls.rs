@@ -1,7 +1,7 @@
-//! Passes each call to its handler, and handles those of OM and datanodes.
+//! Dispatches RPCs, and handles those of OM and datanodes.
 //!
-//! Every replica answers `GetGroup`. Other calls are answered by the leader alone. The others only
-//! name the leader.
+//! Every replica serves `GetGroup`. All other calls are served only by the leader, and followers
+//! respond with its address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -45,7 +45,8 @@ use crate::state::{Reply, is_unused, locate, paused_workers, scrub_request};
 /// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
 /// applied.
 const GRANT_ATTEMPTS: usize = 3;
-/// How long a heartbeat waits for its datanode's turn to register. The next one waits again.
+/// How long a heartbeat waits for permission to register. After a timeout, the next heartbeat waits
+/// again.
 const INVITATION_WAIT: Duration = Duration::from_secs(1);
 
 impl Scm {
@@ -64,7 +65,8 @@ impl Scm {
                 self.propose(Command::CloseContainers(close), Priority::Freeing).await?;
             }
 
-            // Busy gateways ask for extra containers again and again, which should cost no entry.
+            // Busy gateways repeatedly request extra containers. A rejection should not cost a log
+            // entry.
             let has_nothing = grant.command.container.is_none() && grant.command.members.is_empty();
             let is_extra = !request.held.is_empty() || !request.avoid_datanodes.is_empty();
             if has_nothing
@@ -342,9 +344,8 @@ impl Scm {
         self.propose_checked(Command::CloseContainers(close)).await
     }
 
-    /// Refuses a second process with the same datanode id, because SCM could not tell the two
-    /// apart. The one that sends heartbeats stays. The newcomer is refused until the other has been
-    /// silent for a while.
+    /// Rejects a second process with the same datanode id, because SCM could not tell the two
+    /// apart. The registered one is kept until it has been silent for `write_silence_ms`.
     fn check_duplicate_id(
         &self,
         leader: &ScmLeader,
@@ -434,8 +435,9 @@ impl Scm {
         })
     }
 
-    /// Proposes what a datanode's reports call for, so that its answer has the orders that follow.
-    /// A backlog and failures are left to the monitor, because the datanode must not fall silent.
+    /// Proposes the commands that a datanode's reports require, so that the response already
+    /// contains the resulting orders. Backlogs and failures are left to the monitor, because a
+    /// delayed response would make the datanode appear silent.
     async fn follow_reports(&self, leader: &ScmLeader) {
         if let Err(failure) = self.advance_formation(leader).await {
             tracing::debug!(%failure, "the next phase of the formation was not logged");
@@ -447,8 +449,9 @@ impl Scm {
         }
     }
 
-    /// Returns whether it is a datanode's turn to register. All of them come to a new leader at once,
-    /// and their full reports would fill its memory.
+    /// Waits briefly for permission for a datanode to register, and returns whether it was granted.
+    /// After an election all datanodes register concurrently, and their full reports would exhaust
+    /// the leader's memory.
     async fn invite(&self, leader: &ScmLeader, id: DatanodeId) -> bool {
         let deadline = Instant::now() + INVITATION_WAIT;
         while !leader.fleet.lock().invite(id, self.clock.steady_ns()) {
@@ -481,7 +484,8 @@ impl Scm {
         leader: &ScmLeader,
         report: ReportProcess,
     ) -> Result<ReportReply, Failure> {
-        // Only an answer that lets a worker run needs a quorum. So an idle cluster makes no Raft reads.
+        // Only a response that lets a worker run needs a quorum, so an idle cluster makes no Raft
+        // reads.
         let mut paused = paused_workers(&self.view()?).map_err(store_failure)?;
         if report.workers.workers.iter().any(|worker| is_released(worker, &paused)) {
             paused = self.paused_workers().await?;
@@ -516,7 +520,6 @@ impl Scm {
         Ok(())
     }
 
-    /// Returns the orders for a datanode.
     async fn orders(
         &self,
         leader: &ScmLeader,

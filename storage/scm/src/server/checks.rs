@@ -1,7 +1,5 @@
-//! Handles the calls that compare OM's blocks with those on the datanodes.
-//!
-//! Not here: the lists that wait for datanodes (`containers::checks`), their answers
-//! (`deletion::orphans`).
+//! RPC handlers for reconciliation, which compares OM's live blocks with those on the datanodes.
+//! `containers::checks` queues OM's lists, and `deletion::orphans` queues the datanodes' responses.
 
 use std::ops::ControlFlow;
 
@@ -101,7 +99,7 @@ impl Scm {
         Ok(found)
     }
 
-    /// Accepts a list of live blocks from OM, and notes which datanodes must answer it.
+    /// Accepts a list of live blocks from OM, and records which datanodes must respond to it.
     pub(crate) async fn check_and_await(
         &self,
         leader: &ScmLeader,
@@ -112,7 +110,8 @@ impl Scm {
             serving.iter().flat_map(|(id, row)| row.valid().map(move |it| (it.datanode, *id)));
         let keys: Vec<_> = replicas.map(|(datanode, id)| (datanode, id, check.first)).collect();
 
-        // The note comes first, because an answer may arrive as soon as the list is queued.
+        // Register the expected responses first, because one may arrive as soon as the list is
+        // queued.
         let group = check.container.group();
         leader.unlisted.lock().of(group).expect(&keys, self.clock().steady_ns())?;
 
@@ -123,7 +122,7 @@ impl Scm {
         accepted
     }
 
-    /// Queues a datanode's answer for OM.
+    /// Queues a datanode's response for OM.
     pub(crate) fn queue_unlisted(
         &self,
         leader: &ScmLeader,
@@ -134,8 +133,8 @@ impl Scm {
             return Err(Failure::new(Status::Invalid, message));
         }
 
-        // The lock comes before the view. So a deletion is either in the view, or it finds its
-        // blocks in the queue.
+        // Take the lock before the view. A concurrent deletion is then either visible in the view,
+        // or removes its blocks from the queue afterwards.
         let mut queues = leader.unlisted.lock();
         queues.of(page.container.group()).push(&self.view()?, page, self.clock().steady_ns())
     }

@@ -1,6 +1,5 @@
-//! Handles an operator's choice of the erasure code, and shows how data is stored.
-//!
-//! Not here: which code applies (`placement`), converting (`replication::conversion`).
+//! RPC handlers that set the erasure coding policy and report storage usage and conversion
+//! progress.
 
 use consensus::Priority;
 use store::{Rows, StoreError};
@@ -25,7 +24,7 @@ use crate::replication::findings::Label;
 use crate::schema::{CodingPolicy, Formation, container};
 use crate::state::{lineage, paused_workers, policy};
 
-/// Number of waiting containers that are looked at, besides the next ones in the queue, to find out
+/// Number of waiting containers that are examined, besides the next ones in the queue, to find out
 /// whether conversions are blocked.
 const BLOCKED_VISITS_MAX: usize = 64;
 
@@ -91,7 +90,8 @@ impl Scm {
             let RawSpace { capacity_bytes: raw_bytes, available_bytes: raw_free_bytes } =
                 space_shares(disks).sum();
 
-            // Dead or draining disks are probably being replaced, so their number says nothing.
+            // Dead or draining disks are probably being replaced, so the number of disks is not a
+            // basis for a recommendation.
             let is_settled = cluster.alive_in_service().count() == cluster.nodes.len();
 
             let findings = &manager.findings;
@@ -123,8 +123,8 @@ impl Scm {
     }
 }
 
-/// Says why the first waiting container is not converted, unless another one can be. While the
-/// operator's request is not done, only its containers count.
+/// Returns why the first waiting container cannot be converted, or `None` if any examined container
+/// can. While conversions that an operator requested remain, only those are considered.
 fn blocked_conversion(
     manager: &ReplicationManager,
     cluster: &ClusterView<'_>,
@@ -136,7 +136,7 @@ fn blocked_conversion(
     let requested = findings.count(Label::ConversionRequested);
     let label = if requested > 0 { Label::ConversionRequested } else { Label::AwaitsConversion };
 
-    // A running conversion counts as progress, unless all requested containers can be looked at.
+    // A running conversion counts as progress, unless all requested containers can be examined.
     let is_converting = findings.count(Label::Converting) > 0;
     let are_few = (1..=BLOCKED_VISITS_MAX as u64).contains(&requested);
     if findings.count(label) == 0 || (is_converting && !are_few) {

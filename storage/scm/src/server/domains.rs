@@ -1,9 +1,10 @@
-//! Sets the failure domain, by itself or for an operator.
+//! Sets the failure domain, automatically or at an operator's request.
 //!
-//! Invariant: the failure domain rises by itself only once, from disk to node, and never falls by
-//! itself.
+//! A new cluster uses the disk as its failure domain, so that a single node can hold several
+//! replicas. When three nodes accept writes, SCM changes the failure domain to the node, unless an
+//! operator has already set it.
 //!
-//! Not here: counting domains (`topology`), mis-replicated containers (`containers::spread`).
+//! Invariant: this is the only automatic change. Only an operator can lower the failure domain.
 
 use consensus::Priority;
 use store::{Rows, StoreError};
@@ -70,8 +71,8 @@ impl Scm {
     }
 }
 
-/// Whether nodes will become the failure domain as soon as enough of them take writes. Until then, a
-/// code that is chosen for the disks would not suit the cluster.
+/// Whether the failure domain will be raised to the node once enough nodes accept writes. Until
+/// then, a code chosen for the disk domain would not suit the cluster.
 pub(super) fn awaits_node_domain(
     cluster: &ClusterView<'_>,
     rows: &impl Rows,

@@ -1,21 +1,21 @@
-//! Records the erasure code of `auto` once a new store has formed.
+//! Records the erasure code for the `auto` policy once a new cluster has formed.
 //!
-//! Erasure coding cannot be undone, and a store cannot shrink below the width of its code. If the
-//! code always followed the number of nodes, replacing one machine of three would turn coding on
-//! while there are four, and the old machine could then never leave.
+//! Erasure coding cannot be undone, and a cluster cannot shrink below the width of its code.
+//! Suppose that the code always followed the number of nodes. Replacing one of three machines would
+//! then enable coding while there are four, and the old machine could never be removed.
 //!
-//! But the code cannot be fixed at the first start either, because the disks and nodes of a new store
-//! register one by one. So it follows them until both of these have happened:
+//! The code cannot be fixed at the first start either, because the disks and nodes of a new cluster
+//! register one by one. It therefore follows the registered disks until both of these transitions
+//! have happened:
 //!
 //! ```text
 //!   AwaitsNodes --all disks of the initial nodes have registered--> AwaitsData
 //!   AwaitsData  --a datanode reports the first block--------------> Ended(code)
 //! ```
 //!
-//! A store that had datanodes before this feature level goes straight to `Ended`. So does one with data
-//! whose operator chooses `auto`, which is the way out if an initial node never comes.
-//!
-//! Not here: which code suits the disks (`placement::code`), an operator's choice (`coding`).
+//! A cluster that had datanodes before the upgrade that added these states goes directly to
+//! `Ended`. So does a cluster with data whose operator selects `auto`, which is the remedy if an
+//! initial node never joins.
 
 use consensus::Priority;
 use wire::cluster::upgrade::{FeatureLevel, ProcessInfo};

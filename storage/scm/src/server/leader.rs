@@ -1,9 +1,7 @@
-//! What the leader of one term remembers.
+//! The leader's in-memory state for one Raft term.
 //!
-//! Every term begins with a fresh `ScmLeader`. All timers start anew, nodes are unknown until they
-//! have registered, and earlier reports do not count.
-//!
-//! Not here: who leads, and when terms begin and end (`consensus`).
+//! Every term starts with a new `ScmLeader`: all timers restart, datanodes are unknown until they
+//! register, and earlier reports are discarded.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -18,30 +16,31 @@ use crate::deletion::orphans::UnlistedQueues;
 use crate::nodes::Fleet;
 use crate::replication::ReplicationManager;
 
-/// What the leader of one term remembers.
+/// The leader's in-memory state for one Raft term.
 pub(crate) struct ScmLeader {
     pub(crate) term: u64,
     pub(crate) fleet: Mutex<Fleet>,
     /// If both are needed, `fleet` is locked first.
     pub(crate) replication: Mutex<ReplicationManager>,
-    /// Allows one grant at a time. Two at once would each open a container where one is enough.
+    /// Serializes lease grants. Two concurrent grants could each open a container where one is
+    /// enough.
     pub(crate) granting: tokio::sync::Mutex<()>,
-    /// Allows one batch of the planner's commands at a time. Two at once could each give up a replica
-    /// that the other counts on.
+    /// Serializes batches of planner commands. Two concurrent batches could each drop a replica
+    /// that the other relies on.
     pub(crate) reconciling: tokio::sync::Mutex<()>,
-    /// Allows one change of a datanode's state at a time. What follows from one request must not
-    /// undo the next.
+    /// Serializes changes of datanode states, so that the follow-up to one request cannot undo the
+    /// next. The workers also hold it while they start tasks.
     pub(crate) changing_datanode: tokio::sync::Mutex<()>,
-    /// Allows one new token key at a time.
+    /// Serializes the creation of token keys.
     pub(crate) rotating: tokio::sync::Mutex<()>,
-    /// Allows one long step at a time, with the pause that follows it.
+    /// Serializes long steps, including the pause after each (see `Scm::paced`).
     pub(crate) stepping: tokio::sync::Mutex<()>,
-    /// Whether the last question of an operator was answered before the scan was complete.
+    /// Whether the last status request returned before the scan was complete.
     pub(crate) is_scan_long: AtomicBool,
-    /// For each OM group, the steady time from which it may be asked to reconcile containers again,
-    /// and the container after which that request continues.
+    /// For each OM group, the monotonic time from which it may be asked to reconcile containers
+    /// again, and the container after which that request continues.
     pub(crate) reconcile_requests: Mutex<BTreeMap<OmGroupId, (u64, ContainerId)>>,
-    /// Wakes a datanode that waits for its turn to register.
+    /// Wakes a datanode's heartbeat that is waiting for permission to register.
     pub(crate) registered: Notify,
     /// Blocks that datanodes are asked to check.
     pub(crate) checks: Mutex<BlockChecks>,

@@ -1,18 +1,18 @@
-//! SCM's service: turns calls into commands, proposes them, and answers.
+//! SCM's RPC service and background workers. This module gathers the inputs for the decision logic
+//! (`containers`, `replication`, `deletion`), and proposes the resulting commands.
 //!
-//! * `calls`: the calls of OM and datanodes. `operator`, `coding`, `domains`, `nodes`,
-//!   `checks` and `restore` handle those about their topics.
-//! * `leader`: the memory of one term. `workers`, `monitor` and `token_keys` do its regular work.
-//! * `open`: starts a replica. `status`: what operators see.
-//!   `visits`: goes through many containers.
+//! * `calls` dispatches all requests, and handles those of OM and datanodes. `operator`, `coding`,
+//!   `domains`, `nodes`, `checks`, `restore` and `status` handle the other topics.
+//! * `leader` and `worker_reports` hold the in-memory state of one Raft term.
+//! * `workers`, `monitor`, `formation` and `token_keys` do the leader's periodic work.
+//! * `open` starts a Raft replica of SCM, and `visits` scans containers in batches.
 //!
 //! Invariants:
-//! * Whatever OM acts on (a lease, the acceptance of a deletion) is applied before it is
-//!   answered.
-//! * Views that decide an answer to OM or an operator are linearizable.
-//! * A heartbeat needs no quorum, because what it is answered stays true for ever (see `orders`).
-//!
-//! Not here: decisions (`containers`, `replication`, `deletion`), effects (`state`).
+//! * Anything that OM acts on, such as a lease or an accepted deletion, is applied before the
+//!   response is sent.
+//! * Responses to OM and operators are based on linearizable views.
+//! * A heartbeat needs no quorum, because its orders stay valid even if they come from outdated
+//!   rows (see `orders`).
 
 mod calls;
 mod checks;
@@ -63,7 +63,7 @@ pub struct Scm {
     config: ScmConfig,
     clock: Arc<dyn Clock>,
     leadership: watch::Receiver<Leadership>,
-    /// What the leader knows, of the term that this replica leads or led last.
+    /// The leader state of the term that this replica leads, or led last.
     leader: RwLock<Arc<ScmLeader>>,
     leader_task: LeaderTask,
 }
@@ -74,12 +74,12 @@ impl Scm {
         self.group.backup(speed)
     }
 
-    /// Returns the group as this replica sees it, even if it is no member.
+    /// Returns the state of the Raft group as this replica sees it, even if it is not a member.
     pub fn group_info(&self) -> wire::cluster::group::GroupInfo {
         self.group.info()
     }
 
-    /// Follows which replica leads.
+    /// Returns a receiver that is updated when the leader or the term changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -89,11 +89,11 @@ impl Scm {
         Arc::new(self.group.clone())
     }
 
-    /// Resolves when this replica leads and has applied an entry of its term. A sole voter does so
-    /// after its replay, a replica of several perhaps never.
+    /// Waits until this replica is the leader and has applied an entry of its term. A sole voter
+    /// gets there after replaying its log. A replica of a larger group may never become the leader.
     ///
     /// # Errors
-    /// If it has stopped.
+    /// Returns `Status::Retry` if the replica has stopped.
     pub async fn wait_ready(&self) -> Result<(), Failure> {
         let mut leadership = self.leadership.clone();
         match leadership.wait_for(|now| now.is_leading).await {
@@ -102,8 +102,8 @@ impl Scm {
         }
     }
 
-    /// Stops the workers and closes the group after a durable checkpoint. Calls under way end with
-    /// a failure.
+    /// Stops the workers, writes a durable checkpoint, and closes the Raft group. Calls in progress
+    /// fail.
     pub async fn shutdown(&self) {
         self.leader_task.stop().await;
         self.group.shutdown().await;
@@ -121,7 +121,7 @@ impl Scm {
         &*self.clock
     }
 
-    /// Returns what the leader of `term` knows, which is nothing if the term is new.
+    /// Returns the leader state for `term`, which starts empty in a new term.
     pub(crate) fn leader_of(&self, term: u64) -> Arc<ScmLeader> {
         let known = self.leader.read().clone();
         if known.term == term {
@@ -136,7 +136,7 @@ impl Scm {
         leader.clone()
     }
 
-    /// Returns what the leader knows, if this replica leads.
+    /// Returns the leader state, or a `NotLeader` failure if this replica is not the leader.
     pub(crate) fn leading(&self) -> Result<Arc<ScmLeader>, Failure> {
         let Leadership { term, is_leading, leader } = *self.leadership.borrow();
         if is_leading { Ok(self.leader_of(term)) } else { Err(self.not_leader(leader)) }
@@ -201,8 +201,8 @@ impl Scm {
         ClusterView::load(view, fleet, &self.config, self.clock.now_ms(), self.clock.steady_ns())
     }
 
-    /// Calls the replication manager with the newest rows, the present reports and a seed. It has
-    /// evaluated the containers that have just changed.
+    /// Calls the replication manager with the newest rows, the current reports and a random seed,
+    /// after it has evaluated the containers that just changed.
     pub(crate) fn manage<T>(
         &self,
         leader: &ScmLeader,
@@ -213,8 +213,7 @@ impl Scm {
             u64,
         ) -> Result<T, StoreError>,
     ) -> Result<T, Failure> {
-        // The locks come before the view, so that no evaluation is older than the one that it
-        // replaces.
+        // Take the locks before the view, so that an evaluation never replaces a newer one.
         let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
         let view = self.view()?;
         let applied = view.applied_index().map_err(store_failure)?;
@@ -228,8 +227,8 @@ impl Scm {
         call(&mut manager, &cluster, &view, wire::random::u64()).map_err(store_failure)
     }
 
-    /// Runs a step that may hold the fleet for milliseconds. Such steps leave it to heartbeats for a
-    /// third of the time, because datanodes that are not answered would look dead.
+    /// Runs a step that may hold the fleet lock for milliseconds, and then pauses for half as long.
+    /// This leaves a third of the time for heartbeats, without which datanodes would appear dead.
     pub(crate) async fn paced<T>(&self, leader: &ScmLeader, step: impl FnOnce() -> T) -> T {
         let _one_at_a_time = leader.stepping.lock().await;
         let begun = Instant::now();

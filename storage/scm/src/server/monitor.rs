@@ -1,11 +1,8 @@
-//! The leader's regular work: it has the containers evaluated that need attention, and proposes
-//! what follows.
+//! The leader's main loop: evaluates the scheduled containers and proposes the resulting commands.
 //!
-//! Decisions on reports read this replica's newest rows without asking a quorum. Their result is
-//! either proposed, and checked again by `apply`, or an order that stays true for ever (see
-//! `orders`). So heartbeats cost no round trip.
-//!
-//! Not here: the decisions (`replication`).
+//! Decisions based on reports read this SCM's newest rows without confirming leadership with a
+//! quorum. This is safe because the result is either a command, which `apply` validates again, or
+//! an order that remains valid (see `orders`). Heartbeats therefore need no Raft round trip.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,15 +25,15 @@ use crate::replication::unlisted::invalidate_moved;
 use crate::schema::{META, OperationalState, load, meta};
 use crate::state::Reply;
 
-/// Number of watched containers that a question of an operator has evaluated again. So the answer
-/// in a small cluster is exact.
+/// Number of watched containers that a status request evaluates again. This makes the response
+/// exact in a small cluster.
 const STATUS_VISITS: usize = 64;
-/// Number of containers for whose scan a question of an operator waits. That takes about half a
+/// Maximum number of containers whose scan a status request waits for. That takes about half a
 /// second.
 const BRIEF_CONTAINERS: usize = 4096;
-/// Maximum number of steps for which it waits.
+/// Maximum number of scan steps that a status request waits for.
 const BRIEF_STEPS_MAX: usize = 64;
-/// How long a round goes on with a backlog before the regular work is done again.
+/// How long a round works on a backlog before the periodic work runs again.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Scm {
@@ -62,7 +59,7 @@ impl Scm {
         Ok(is_behind)
     }
 
-    /// Notices what time has changed.
+    /// Checks timeouts and liveness, and polls the watched containers.
     fn watch(&self, leader: &ScmLeader) -> Result<(), Failure> {
         {
             let (mut fleet, mut manager) = (leader.fleet.lock(), leader.replication.lock());
@@ -114,19 +111,19 @@ impl Scm {
         self.paced(leader, step).await
     }
 
-    /// Waits until the findings show the rows and reports of this moment. Under a new leader that
-    /// takes its first pass over all containers.
+    /// Waits until the findings reflect the current rows and reports. Under a new leader, this
+    /// requires its first full scan.
     pub(crate) async fn update_findings(&self, leader: &ScmLeader) -> Result<(), Failure> {
         self.update_findings_within(leader, usize::MAX).await.map(drop)
     }
 
-    /// Like [`Self::update_findings`], for an operator's question, which must be answered promptly
-    /// even with a million containers. Returns whether the findings are complete.
+    /// Like [`Self::update_findings`], but with a bounded wait, because status requests must return
+    /// promptly even with a million containers. Returns whether the findings are complete.
     pub(crate) async fn update_findings_briefly(
         &self,
         leader: &ScmLeader,
     ) -> Result<bool, Failure> {
-        // Once a question has waited in vain, the next ones do not wait for the same scan.
+        // After one request has timed out on a scan, later requests do not wait for the same scan.
         let steps_max = match leader.is_scan_long.load(Ordering::Relaxed) {
             true => 1,
             false => (BRIEF_CONTAINERS / self.config.scan_batch_size).clamp(1, BRIEF_STEPS_MAX),
@@ -157,7 +154,7 @@ impl Scm {
         Ok(false)
     }
 
-    /// Proposes the next commands that the reports call for. Callers that come together share them.
+    /// Proposes the next batch of planner commands. Concurrent callers share a batch.
     pub(crate) async fn reconcile(&self, leader: &ScmLeader) -> Result<(), Failure> {
         let _one_at_a_time = leader.reconciling.lock().await;
         let commands = self
@@ -165,7 +162,7 @@ impl Scm {
         self.propose_all(commands).await
     }
 
-    /// Lets decommissions and maintenances go on to their next states.
+    /// Advances datanodes that are decommissioning or in maintenance to their next state.
     async fn advance_datanodes(&self, leader: &ScmLeader) -> Result<(), Failure> {
         let _no_change_meanwhile = leader.changing_datanode.lock().await;
         let mut changes = self.manage(leader, |manager, cluster, rows, _| {
@@ -188,7 +185,8 @@ impl Scm {
             Ok(changes)
         })?;
 
-        // The findings only say when to look. Whether a datanode may go is evaluated from the rows.
+        // The findings are only a hint. Verify against the rows that a datanode is no longer
+        // needed.
         let leaves = |change: &command::SetDatanode| {
             matches!(
                 change.operational,

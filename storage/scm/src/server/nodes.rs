@@ -1,4 +1,4 @@
-//! Handles the calls about the records of nodes ([`wire::cluster::node`]).
+//! RPC handlers that register, list and remove nodes ([`wire::cluster::node`]).
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,7 @@ impl Scm {
             return Ok((Standing::Removed, false));
         }
 
-        // The process at the recorded address gets the time to report to a new leader first.
+        // Give the process at the recorded address time to report to a new leader first.
         let (mut reports, now_ns) = (leader.worker_reports.lock(), self.clock.steady_ns());
         let recorded = row.map(|row| row.address).filter(|it| *it != process.address);
         let awaited = recorded.filter(|_| !reports.are_complete(now_ns));

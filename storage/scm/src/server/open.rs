@@ -1,4 +1,4 @@
-//! Opens a replica of SCM, or looks at what is left of some.
+//! Opens a replica of SCM, or creates the planner for its recovery.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl Scm {
     /// Opens or creates a replica of SCM. Its workers run while it leads; see [`Self::wait_ready`].
     ///
     /// # Errors
-    /// Says what the operator can do.
+    /// Fails if the configuration is invalid or the Raft group cannot be opened.
     pub async fn open(config: ScmConfig) -> Result<Arc<Self>, ScmError> {
         Self::open_with(config, Arc::new(SystemClock)).await
     }
@@ -27,7 +27,7 @@ impl Scm {
     /// Like [`Self::open`], with another clock.
     ///
     /// # Errors
-    /// Says what the operator can do.
+    /// Fails if the configuration is invalid or the Raft group cannot be opened.
     pub fn open_with(
         config: ScmConfig,
         clock: Arc<dyn Clock>,
@@ -60,7 +60,7 @@ impl Scm {
     }
 }
 
-/// Begins the survey from which SCM is recovered.
+/// Returns a planner that inspects the surviving copies of SCM's metadata in order to recover it.
 pub fn survey(cluster: ClusterId) -> RecoveryPlanner {
     RecoveryPlanner::new::<ScmState>("scm", cluster.0)
 }

@@ -1,14 +1,14 @@
-//! Handles the calls with which operators change the states of datanodes and containers.
+//! RPC handlers with which operators decommission, maintain and remove datanodes, and close
+//! containers. To *forget* a datanode is to remove it from the cluster's rows.
 //!
 //! Invariants:
-//! * A request that would take redundancy away is refused with what would be lost, unless forced.
-//! * Forgetting a datanode never removes a container's last VALID replica, forced or not.
-//! * A datanode that sends heartbeats is not forgotten, forced or not: it would register again at
-//!   once, in service.
-//! * A request granted because of the number of other datanodes in service is not applied once
-//!   fewer are.
-//!
-//! Not here: the repairs that follow (`replication`), showing states (`status`).
+//! * Unless forced, a request that would reduce redundancy is rejected, and the error lists the
+//!   affected containers.
+//! * Forgetting a datanode never removes a container's last VALID replica, even if forced.
+//! * A datanode that sends heartbeats cannot be forgotten, even if forced, because it would
+//!   immediately register again as in service.
+//! * A request that was accepted because enough other datanodes were in service is not applied if
+//!   fewer are in service by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -30,20 +30,20 @@ use crate::replication::health::is_lost_without;
 use crate::schema::{OperationalState, container};
 use crate::state::Reply;
 
-/// Maximum number of containers named in a refusal.
+/// Maximum number of containers listed in an error message.
 const NAMED_MAX: usize = 5;
 /// Maximum number of containers in a command. Each is a few rows.
 const COMMAND_CONTAINERS_MAX: usize = 100;
 /// Maximum number of attempts to check and propose a request while requests for other datanodes
 /// interfere.
 const CHANGE_ATTEMPTS: usize = 8;
-/// How long to wait until a datanode that is to be forgotten is silent: it may have just been
-/// switched off. More than the default of `write_silence_ms`, less than callers wait for an answer.
+/// How long to wait for a datanode to become silent before it is forgotten, in case it was just
+/// switched off. Longer than the default `write_silence_ms`, and shorter than the callers' timeout.
 const SILENCE_TIMEOUT_MS: u64 = 6000;
 /// How often its silence is checked meanwhile.
 const SILENCE_POLL_MS: u64 = 200;
-/// How often to look again for other replicas before containers are called lost, and the pause
-/// before each look.
+/// How many times to check again for other replicas before containers are reported as lost, and the
+/// delay before each check.
 const LOSS_RECHECKS: u32 = 6;
 const LOSS_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -113,8 +113,8 @@ impl Scm {
         Ok(())
     }
 
-    /// Refuses a request that would take redundancy away, unless forced. Returns the number of
-    /// others in service.
+    /// Rejects a request that would reduce redundancy, unless it is forced. Returns the number of
+    /// other datanodes in service.
     async fn check_change(
         &self,
         leader: &ScmLeader,
@@ -233,7 +233,7 @@ impl Scm {
         self.propose_checked(Command::CloseContainers(close)).await
     }
 
-    /// Returns why a request should be refused, with what would be lost.
+    /// Returns the reason to reject a request, including the affected containers.
     async fn refusal(
         &self,
         leader: &ScmLeader,

@@ -1,11 +1,10 @@
-//! What the leader of a restored SCM does: it adopts what datanodes hold, and it holds back
-//! whatever deletes or moves data until an operator confirms the restore. It also follows the
-//! recoveries of single OM groups.
+//! The leader's behavior after a restore from a backup. It adopts the replicas that the backup does
+//! not know (see `state::restore`), and withholds everything that deletes or moves data until an
+//! operator confirms the restore. It also handles the recovery of individual OM groups (see
+//! `state::om_era`).
 //!
-//! Invariant: a report is adopted before it enters the fleet. So no other decision takes a replica
-//! from after the backup for a stray.
-//!
-//! Not here: the rows and the rules of adoption (`state::restore`).
+//! Invariant: a replica is adopted before its report becomes visible to other decisions. Otherwise
+//! a replica created after the backup could be mistaken for a leftover and dropped.
 
 use consensus::{GroupService, Priority};
 use store::{Rows, StoreError};
@@ -25,7 +24,8 @@ use crate::state::{is_unconfirmed, last_restore, om_era, policy};
 const COMMAND_REPLICAS_MAX: usize = 64;
 
 impl Scm {
-    /// Answers a node about its stamps or backups. The erasure code decides how many are needed.
+    /// Serves a node's request about rollback detection stamps or backups. The erasure code
+    /// determines how many are needed.
     pub(crate) async fn serve_group(
         &self,
         mut request: GroupRequest,
@@ -37,7 +37,7 @@ impl Scm {
         self.group.serve(request).await
     }
 
-    /// Returns when calls of this era may be served. Fails if its group has a later one.
+    /// Waits until calls of this era may be served. Fails if its OM group has started a later era.
     pub(crate) async fn enter_era(&self, leader: &ScmLeader, era: OmEra) -> Result<(), Failure> {
         if era.group.is_first() {
             return Ok(());
@@ -113,7 +113,8 @@ impl Scm {
         let restore = last_restore(&self.view()?).map_err(store_failure)?;
         let Some(restore) = restore else { return Ok(orders) };
 
-        // A datanode that kept running refuses terms below the last one of the lost group.
+        // A datanode that kept running rejects terms below the last one that it saw before the
+        // restore.
         for order in &mut orders {
             order.term += restore.floor;
         }

@@ -1,9 +1,8 @@
-//! Shows datanodes, containers and their health to operators.
+//! RPC handlers that report datanodes, containers and their health to operators.
 //!
-//! The numbers are the leader's findings. Each call first waits until these show the present rows
-//! and reports, so it costs what has changed.
-//!
-//! Not here: changing states (`operator`), erasure coding (`coding`).
+//! The numbers come from the leader's incrementally maintained totals (`replication::findings`).
+//! Each call first evaluates pending changes, so its cost depends on what has changed rather than
+//! on the number of containers. During a long scan, a call may return partial numbers.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -85,7 +84,7 @@ impl Scm {
             ListContainers {
                 state: Some(ContainerState::Open | ContainerState::Closing), ..
             } => Some(self.origins_with(leader, Label::Active, request.after).await?),
-            // Each status asks for these.
+            // Every status request asks for these.
             ListContainers { health: Some(ContainerHealth::Missing), .. } => {
                 Some(self.origins_with(leader, Label::Missing, request.after).await?)
             }

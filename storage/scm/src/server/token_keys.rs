@@ -1,4 +1,5 @@
-//! Makes the keys of block tokens, and says who may use which.
+//! Generates and rotates block token keys. A new key is distributed to the datanodes before OM may
+//! sign with it.
 
 use consensus::Priority;
 use store::ReadView;

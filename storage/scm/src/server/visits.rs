@@ -1,7 +1,7 @@
-//! Goes through many containers in steps, between which heartbeats are answered.
+//! Scans many containers in batches, and lets heartbeats run between the batches.
 //!
-//! Each is evaluated from the caller's view and the present reports. The findings only say which
-//! ones are worth a look.
+//! Each container is evaluated with the caller's view and the current reports. The findings serve
+//! only to select the containers.
 
 use std::ops::ControlFlow;
 
@@ -76,8 +76,9 @@ impl Scm {
         }
     }
 
-    /// Calls `visit` for every container whose row names one of these datanodes. It reads all rows
-    /// and not the findings, because the answer lets a datanode leave.
+    /// Calls `visit` for every container with a replica on one of these datanodes. It scans all
+    /// rows instead of trusting the findings, because the result determines whether a datanode may
+    /// be removed.
     pub(crate) async fn visit_holdings(
         &self,
         leader: &ScmLeader,

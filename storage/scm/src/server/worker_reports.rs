@@ -1,6 +1,5 @@
-//! The latest report of each process on its workers and its program, in the memory of one term.
-//!
-//! Not here: the row with the paused names (`state`), SCM's own workers (`workers`).
+//! The latest report of each process about its workers and version, kept in the leader's memory for
+//! one term. It also detects two processes that claim the same node identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +26,7 @@ const FORGET_MS: u64 = 10 * 60 * 1000;
 /// The name and the internal address of a node.
 type ProcessId = (String, Option<HostPort>);
 
-/// The reports that one leader has received. Times are on the steady clock.
+/// The reports that one leader has received. Times are on the monotonic clock.
 pub(crate) struct WorkerReports {
     term_start_ns: u64,
     latest: BTreeMap<ProcessId, ProcessReport>,
@@ -35,7 +34,7 @@ pub(crate) struct WorkerReports {
     challengers: BTreeMap<NodeId, Challenger>,
 }
 
-/// A process whose reports do not count, because another one with its identity was first.
+/// A process whose reports are ignored, because another process reported the same identity first.
 struct Challenger {
     run: u64,
     address: HostPort,
@@ -54,7 +53,8 @@ struct ProcessReport {
     duplicate_at: Option<HostPort>,
 }
 
-/// Returns whether a worker waits, and would run once it learns that these are the paused ones.
+/// Returns whether a worker is waiting, and would start running once it receives this set of paused
+/// workers.
 pub(super) fn is_released(worker: &WorkerStatus, paused: &BTreeSet<String>) -> bool {
     let is_held = match worker.activity {
         WorkerActivity::Starting => true,
@@ -75,14 +75,14 @@ impl WorkerReports {
         Self { term_start_ns: now_ns, latest: BTreeMap::new(), challengers: BTreeMap::new() }
     }
 
-    /// Keeps a report that is answered with the names in `paused`.
+    /// Stores a report. `paused` is the set of paused workers in the response to it.
     pub(crate) fn insert(&mut self, report: ReportProcess, paused: &BTreeSet<String>, now_ns: u64) {
         let ReportProcess { workers, program, hardware, is_rotating_key, identity, duplicate_at } =
             report;
         let ReportWorkers { node, address, mut workers } = workers;
         workers.truncate(WORKERS_MAX);
 
-        // The answer resumes these workers, so this report must not confirm a later pause.
+        // The response resumes these workers, so this report must not confirm a later pause.
         for worker in &mut workers {
             if worker.activity == WorkerActivity::Paused && is_released(worker, paused) {
                 worker.activity = WorkerActivity::Idle;
@@ -191,7 +191,7 @@ impl WorkerReports {
         processes.collect()
     }
 
-    /// Refuses a request that names no known worker, or would pause an essential one.
+    /// Rejects a request for an unknown worker, or a request to pause an essential one.
     pub(crate) fn check(&self, request: &PauseWorker, now_ns: u64) -> Result<(), Failure> {
         let workers = self.latest.values().flat_map(|report| &report.workers);
         let known: BTreeMap<&str, _> =

@@ -1,13 +1,11 @@
-//! The workers that run while this replica leads.
+//! The background workers that run while this replica is the leader.
 //!
-//! When the term ends, they are aborted at whatever step they are. That is harmless, because every
-//! step is a logged command that `apply` checks.
+//! When the term ends, they are aborted wherever they are. This is safe because every step is a
+//! logged command that `apply` validates.
 //!
-//! `repair`, `erasure-coding` and `balancer` each begin their kinds of task, so that operators can
-//! pause them separately. They take turns under one lock, because each must count the copies that
-//! the others have begun.
-//!
-//! Not here: the queue and its limits (`replication`).
+//! `repair`, `erasure-coding` and `balancer` each start their own kinds of task, so that operators
+//! can pause them separately. They share one lock, because each must count the copies that the
+//! others have started.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,7 +20,7 @@ use super::leader::ScmLeader;
 use crate::replication::findings::Label;
 use crate::replication::{COMMANDS_MAX, ReplicationManager};
 
-/// The name of the worker that begins conversions.
+/// The name of the worker that starts conversions.
 pub(super) const CODER: &str = "erasure-coding";
 
 /// Runs the workers whenever this replica leads, until SCM is stopped or dropped.
@@ -49,7 +47,7 @@ pub(crate) async fn follow(scm: Weak<Scm>, mut terms: LeaderTerms) {
     }
 }
 
-/// Describes a worker of SCM. It takes a turn in each heartbeat interval.
+/// Returns the specification of an SCM worker, which runs once per heartbeat interval.
 fn spec(scm: &Scm, name: &'static str, unit: &'static str) -> Spec {
     let interval = Duration::from_millis(scm.config().heartbeat_interval_ms);
     Spec { aborts_on_panic: true, ..Spec::new(name, unit, interval) }
@@ -71,7 +69,7 @@ impl Worker for ContainerMonitor {
     }
 }
 
-/// Begins copies for under-replicated and mis-replicated containers, and repairs of damaged or
+/// Starts copies for under-replicated and mis-replicated containers, and repairs of damaged or
 /// missing blocks.
 struct Repair(Arc<ScmLeader>);
 
@@ -108,7 +106,7 @@ impl Worker for Repair {
     }
 }
 
-/// Begins to convert closed containers to the cluster's erasure code.
+/// Starts conversions of closed containers to the cluster's erasure code.
 struct Coder(Arc<ScmLeader>);
 
 impl Worker for Coder {
@@ -121,8 +119,8 @@ impl Worker for Coder {
     async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
         let leader = &*self.0;
         let _one_at_a_time = leader.changing_datanode.lock().await;
-        // Until a pass has ended, the queue may lack repairs and the containers on the fullest
-        // disks.
+        // Until the full scan has finished, the queue may be missing repairs and the containers on
+        // the fullest disks.
         if !leader.replication.lock().is_audited() || scm.is_restore_unconfirmed()? {
             return Ok(Progress::done(0));
         }

@@ -1,7 +1,8 @@
-//! Tells the leader which rows `apply` has changed, so that it never scans for them.
+//! Tells the leader which rows `apply` has changed, so that it does not have to scan for changes.
 //!
-//! An entry is recorded before views show it. So each record has the entry's index, and is handed
-//! out only for a view that has reached it.
+//! A change is recorded before it becomes visible to read views. If the leader consumed it too
+//! early, it would evaluate the old row and miss the change. Each record therefore has its log
+//! index, and is returned only for a view that has reached that index.
 
 use std::collections::VecDeque;
 
@@ -20,14 +21,14 @@ pub(crate) struct RowChanges(Mutex<ChangeLog>);
 struct ChangeLog {
     /// The term that this replica leads or led last. Containers are recorded only in it.
     term: u64,
-    /// Changed containers with the indices of their entries, ascending by these.
+    /// Changed containers with the log index of the change, in log order.
     containers: VecDeque<(u64, ContainerId)>,
     /// The index of the last entry that changed a datanode.
     datanodes_index: u64,
 }
 
 impl RowChanges {
-    /// Begins to record for the leader of a new term.
+    /// Starts recording for the leader of a new term.
     pub(crate) fn follow(&self, term: u64) {
         let mut log = self.0.lock();
         (log.term, log.containers) = (term, VecDeque::new());
@@ -53,7 +54,7 @@ impl RowChanges {
         self.0.lock().datanodes_index
     }
 
-    /// Takes the containers that changed up to an index. `None` if a later term has begun.
+    /// Takes the containers that changed up to an index. `None` if a later term has started.
     pub(crate) fn take_containers(&self, term: u64, through: u64) -> Option<Vec<ContainerId>> {
         let mut log = self.0.lock();
         let count = log.containers.partition_point(|(index, _)| *index <= through);

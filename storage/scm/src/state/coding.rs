@@ -1,8 +1,14 @@
-//! Erasure coding: which container serves a block, and how that changes.
+//! The state transitions of erasure coding: conversion to shards, and shard reconstruction.
 //!
-//! The ids of blocks name their *origin*, the container that they were written to. Coding copies
-//! them into a new container, which the origin's row lists. The origin and the containers that it
-//! lists form a *lineage*. One of them serves the blocks, and the others are on STANDBY.
+//! OM stores block ids, and a block id contains the id of the container that it was written to, its
+//! *origin*. A conversion copies the blocks into a new, erasure-coded container. Rewriting every
+//! key that refers to them would be expensive, so the blocks keep their ids and SCM redirects
+//! lookups: the origin's row lists the containers that were converted from it. Together they form a
+//! *lineage*. One member *serves* the blocks, and the others are on STANDBY.
+//!
+//! For example, after container 5 is converted to container 9, OM still asks for the location of
+//! container 5, and receives the shards of container 9. The row of container 5 remains, without
+//! replicas.
 //!
 //! ```text
 //!   begin():    origin CLOSED       coded STANDBY, its shards COPYING
@@ -13,14 +19,15 @@
 //! ```
 //!
 //! Invariants:
-//! * Exactly one container of a lineage serves, until OM has retired the origin.
-//! * The containers of a lineage belong to one OM group, so the newer one has the higher id.
-//! * OM knows only origins. A container with another origin is never retired by itself.
-//! * Replicas are given up for shards only when all of these are built, and placed so that no
-//!   failure domain has more of them than may be lost.
-//! * No command leaves fewer different VALID shards than are needed to read.
+//! * Exactly one container of a lineage serves, until OM retires the origin (declares it
+//!   permanently empty).
+//! * The containers of a lineage belong to one OM group, so a newer one has a higher id.
+//! * OM knows only origins. A converted container is retired only together with its origin.
+//! * A conversion deletes its source only when all shards are built, and no failure domain holds
+//!   more of them than the code can lose.
+//! * No command leaves fewer distinct VALID shards than are needed to read.
 //!
-//! Not here: when a container is converted, and when shards are reconstructed (`replication`).
+//! `replication::conversion` decides when these commands are proposed.
 
 use store::{Rows, StoreError, WriteBatch};
 use wire::ids::{ContainerId, DatanodeId, Generation};
@@ -36,10 +43,9 @@ use crate::schema::{
     corrupt, load, meta, save,
 };
 
-/// A container's id and row.
 pub(crate) type Member = (ContainerId, ContainerRow);
 
-/// Returns what operators have chosen.
+/// Returns the operator's erasure coding policy.
 pub(crate) fn policy(rows: &impl Rows) -> Result<CodingPolicy, StoreError> {
     Ok(load(rows, META, meta::CODING)?.unwrap_or_default())
 }
@@ -55,7 +61,7 @@ pub(super) fn set_policy(
     Ok(Reply::Done)
 }
 
-/// Returns how far the store has formed, or `None` if no leader has logged that yet.
+/// Returns the formation phase, or `None` if no leader has logged one yet.
 pub(crate) fn formation(rows: &impl Rows) -> Result<Option<Formation>, StoreError> {
     load(rows, META, meta::FORMATION)
 }
@@ -85,7 +91,7 @@ pub(crate) fn lineage(
     [Ok(origin)].into_iter().chain(coded.into_iter().map(member)).collect()
 }
 
-/// Returns the container that serves the blocks of this one. That is itself unless it is on STANDBY.
+/// Returns the container that serves this one's blocks: itself, unless it is on STANDBY.
 pub(crate) fn serving(
     rows: &impl Rows,
     id: ContainerId,
@@ -115,7 +121,7 @@ pub(super) fn begin(
     let Some(source) = found.filter(|row| row.state == ContainerState::Closed) else {
         return Ok(Reply::Refused("only sealed containers are coded"));
     };
-    // The targets must find the same blocks, and the new container gets no earlier deletions.
+    // All targets must see the same blocks, and the new container receives only later deletions.
     if source.last_deletion != command.last_deletion {
         return Ok(Reply::Refused("the container has new deletions"));
     }
@@ -135,7 +141,7 @@ pub(super) fn begin(
     let mut row = new_row(batch, replication, command.members.clone(), FIRST_GENERATION, now_ms)?;
     row.coding.origin = Some(origin);
     (row.state, row.closing_ms) = (ContainerState::Standby, source.closing_ms);
-    // A datanode takes a missing replica of the first generation for an empty one.
+    // Skip the first generation: a datanode treats a missing replica of that generation as empty.
     row.last_generation = Generation(FIRST_GENERATION.0 + 1);
     for replica in &mut row.replicas {
         (replica.state, replica.generation) = (ReplicaState::Copying, row.last_generation);
@@ -148,7 +154,7 @@ pub(super) fn begin(
     Ok(Reply::Done)
 }
 
-/// Lets a container serve whose shards have all been built, and deletes what served before.
+/// Switches to a container whose shards are all built, and deletes the replicas of its source.
 pub(super) fn end(batch: &mut WriteBatch<'_>, command: &EndCoding) -> Result<Reply, StoreError> {
     let id = command.container;
     let Some(mut row) = container(batch, id)?.filter(ContainerRow::is_being_built) else {
@@ -172,7 +178,7 @@ pub(super) fn end(batch: &mut WriteBatch<'_>, command: &EndCoding) -> Result<Rep
     discard(batch, former)
 }
 
-/// Lets a container on STANDBY serve. Nothing is deleted.
+/// Makes a STANDBY container the serving one. Nothing is deleted.
 pub(super) fn activate(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Reply, StoreError> {
     let Some(row) = container(batch, id)?.filter(ContainerRow::is_standby) else {
         return Ok(Reply::Done);
@@ -195,8 +201,8 @@ fn swap(
     Ok(former)
 }
 
-/// Deletes the replicas of a container on STANDBY. An origin stays on STANDBY, because it leads to
-/// the container that serves.
+/// Deletes the replicas of a STANDBY container. An origin stays on STANDBY, because lookups go
+/// through its row to the serving container.
 pub(super) fn discard(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, id)?.filter(ContainerRow::is_standby) else {
         return Ok(Reply::Done);
@@ -212,8 +218,8 @@ pub(super) fn discard(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Rep
     Ok(Reply::Done)
 }
 
-/// Logs a COPYING replica of a shard that is decoded from the others. It replaces what its datanode
-/// has of the container.
+/// Adds a COPYING replica for a shard that will be reconstructed from the others. It replaces any
+/// replica of the container on the target.
 pub(super) fn rebuild(
     batch: &mut WriteBatch<'_>,
     command: &RebuildShard,
@@ -262,7 +268,7 @@ impl ContainerRow {
         self.replicas.iter().any(|replica| replica.state != ReplicaState::Deleting)
     }
 
-    /// Returns the container that the ids of its blocks name. `id` is its own.
+    /// Returns the container id that appears in its block ids. `id` is this container's id.
     pub(crate) fn origin(&self, id: ContainerId) -> ContainerId {
         self.coding.origin.unwrap_or(id)
     }

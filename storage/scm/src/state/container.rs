@@ -1,4 +1,4 @@
-//! The life of a container.
+//! The container lifecycle, and the lookup of a container's replicas.
 //!
 //! ```text
 //!     | open()
@@ -14,14 +14,17 @@
 //! ```
 //!
 //! Invariants:
-//! * An id is an OM group and a number. Numbers are given once, in ascending order.
-//! * Every VALID replica has received every committed block, because writers need the acknowledgement
-//!   of all members.
+//! * A container id is an OM group and a number. Numbers are allocated in ascending order and never
+//!   reused.
+//! * Every VALID replica has received every block that OM committed, because writers need the
+//!   acknowledgement of every pipeline member.
 //! * CLOSED means that enough VALID replicas to read the container have durably sealed. No further
-//!   block can be committed without them. The others are sealed when they are back.
+//!   block can be committed without them. The other replicas are sealed when their datanodes
+//!   return.
 //! * A container is in `ACTIVE` exactly while it is OPEN or CLOSING. It is in `REPLICATING` exactly
 //!   while one of its replicas is COPYING or DELETING.
-//! * Only OM makes a container DELETING, unless another one serves its blocks (`coding`).
+//! * A container becomes DELETING only when OM retires it (declares it permanently empty), or when
+//!   another container serves its blocks (see `coding`).
 //!
 //! Not here: why a container is closed (`containers::closing`), what becomes of its replicas
 //! (`replica`).
@@ -43,8 +46,8 @@ use crate::schema::{
 /// The generation of a new container's replicas. A copy made later has a higher one.
 pub(super) const FIRST_GENERATION: Generation = Generation(1);
 
-/// Returns the minimum number of members of a new container. Two are enough for THREE,
-/// under-replicated at first.
+/// Returns the minimum number of members of a new container. THREE may start with two, and is then
+/// under-replicated.
 pub(crate) const fn replicas_min(replication: Replication) -> usize {
     match replication {
         Replication::One | Replication::PinnedOne => 1,
@@ -122,7 +125,7 @@ pub(super) fn close(
     Ok(Reply::Done)
 }
 
-/// Makes the open containers from the future count as opened now.
+/// Sets the creation time of open containers to `now_ms` if it is in the future.
 pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
     for id in active_containers(batch)? {
         if let Some(row) = container(batch, id)?
@@ -148,7 +151,7 @@ pub(super) fn seal(
     Ok(Reply::Done)
 }
 
-/// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now
+/// Deletes a container that OM has declared empty. OM rejects grants and commits for it from now
 /// on.
 pub(super) fn retire(
     batch: &mut WriteBatch<'_>,
@@ -182,8 +185,8 @@ pub(super) fn retire(
     Ok(Reply::Done)
 }
 
-/// Raises containers of one replica to three. Writers of an open one know only one member, so it is
-/// closed.
+/// Raises the replication of containers from one to three. An open container is closed, because its
+/// writers know only one member.
 pub(super) fn raise(
     batch: &mut WriteBatch<'_>,
     command: &RaiseContainers,
@@ -260,7 +263,7 @@ impl ContainerRow {
         }
     }
 
-    /// Returns the highest generation ever given to a replica.
+    /// Returns the highest generation ever assigned to a replica.
     pub(crate) fn last_generation(&self) -> Generation {
         let of_replicas = self.replicas.iter().map(|replica| replica.generation).max();
         self.last_generation.max(self.generation).max(of_replicas.unwrap_or_default())

@@ -1,7 +1,7 @@
-//! Datanodes: their ids and addresses, when they started, the state that operators have set for
-//! them, and the failure domain.
+//! The replicated state of datanodes: ids, addresses, incarnations, operational states, and the
+//! cluster's failure domain.
 //!
-//! Not here: whether they are alive (the leader's memory), what they hold (their reports).
+//! Liveness and replica reports are not replicated (see `nodes`).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -58,15 +58,15 @@ pub(super) fn register(
     Ok(Reply::Done)
 }
 
-/// Records the state that operators have set for a datanode, or the next state that follows from
-/// it.
+/// Sets a datanode's operational state, at an operator's request or as the next step of a
+/// decommission or maintenance.
 pub(super) fn set(batch: &mut WriteBatch<'_>, command: &SetDatanode) -> Result<Reply, StoreError> {
     let row_key = *command.datanode.0.as_bytes();
     let Some(mut row) = load::<DatanodeRow>(batch, DATANODE, &row_key)? else {
         return Ok(Reply::Refused("this datanode is not known"));
     };
-    // Two operators or two leaders may have acted at once, each after a check that was right by
-    // itself.
+    // Two operators or two leaders may have acted concurrently, each after a check that was valid
+    // in isolation.
     if let Some(needed) = command.others_in_service
         && others_in_service(batch, command.datanode)? < needed
     {
@@ -118,10 +118,11 @@ fn others_in_service(rows: &impl Rows, id: DatanodeId) -> Result<u64, StoreError
     Ok(count)
 }
 
-/// Removes a datanode's replicas, then the datanode. The last VALID replica of a container or of
-/// a shard stays in its row,
-/// so that the container is readable again if the datanode returns against all expectation.
-/// Until then the container counts as missing. It is deleted once OM has declared it empty.
+/// Removes a datanode's replicas, and then the datanode.
+///
+/// The last VALID replica of a container or shard stays in its row, so that the data is readable
+/// again if the datanode unexpectedly returns. Until then, a container without enough other
+/// replicas is reported as missing. The container is deleted once OM declares it empty.
 pub(super) fn forget(
     batch: &mut WriteBatch<'_>,
     command: &ForgetDatanode,

@@ -1,18 +1,26 @@
-//! Deletion transactions: numbered lists of blocks that every replica of a container must delete.
+//! The replicated log of deletion transactions.
+//!
+//! A deletion transaction is a numbered list of blocks that every replica of one container must
+//! delete. `deletion::transactions` explains the protocol. This module appends transactions, and
+//! purges those that all replicas have applied.
 //!
 //! ```text
 //!  OM's batch --cut by container--> transaction 7 of container 3 --DeleteBlocks--> each replica
 //!                                   ^ kept until all VALID and COPYING replicas report >= 7
 //! ```
 //!
-//! Invariants:
-//! * The numbers of a container ascend by one, from 1, and are never reused. Only a restore skips
-//!   numbers.
-//! * A transaction is kept until every VALID and COPYING replica has done it.
-//! * A batch is logged once: its parts are applied in order, each one once.
-//! * Each OM group numbers its own batches, and deletes only from its own containers.
+//! OM retries a batch if it gets no response, and a large batch takes several commands (*parts*).
+//! To avoid logging anything twice, one row per OM group records the last batch's number, a
+//! fingerprint of its blocks, and how many parts were applied. A retry skips those parts. A batch
+//! with the same number but other blocks has a different fingerprint, and starts at part 0.
 //!
-//! Not here: which blocks may be deleted. Only OM decides that.
+//! Invariants:
+//! * A container's transaction numbers start at 1, increase by one, and are never reused. Only a
+//!   restore from a backup skips numbers.
+//! * A transaction is kept until the leader reports it done for every VALID and COPYING replica, or
+//!   the container's replicas are all being deleted.
+//! * The parts of a batch are applied in order, each exactly once.
+//! * Each OM group numbers its own batches, and deletes only from its own containers.
 
 use std::ops::ControlFlow;
 
@@ -73,7 +81,7 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
     Ok(Reply::Done)
 }
 
-/// Removes the transactions that all replicas have done.
+/// Purges the transactions that all replicas have applied.
 pub(super) fn pass(
     batch: &mut WriteBatch<'_>,
     commands: &[PassDeletions],

@@ -1,13 +1,13 @@
-//! Leases: ranges of local ids of one OPEN container, granted to OM.
+//! Grants leases and records their return. A lease is a range of block ids in one OPEN container
+//! that OM may allocate. `containers::leases` explains the protocol and chooses the container.
 //!
 //! Invariants:
-//! * No local id of a container is ever granted twice. The container's `next_local` only grows, and
-//!   is saved with the lease in one transaction.
-//! * Only the OM group of a container gets or returns its leases.
-//! * A repeated request gets the same lease again, until that lease is returned. A later repeat
-//!   gets a new lease that OM does not know, which OM's next `SyncLeases` reveals.
-//!
-//! Not here: loans, which belong to OM.
+//! * No local id of a container is granted twice. The container's `next_local` only increases, and
+//!   is saved in the same transaction as the lease.
+//! * Only the OM group that owns a container can obtain or return its leases.
+//! * A retried request returns the same lease until that lease is returned. A duplicate that
+//!   arrives later creates a lease that OM does not know, which OM's next `SyncLeases` call
+//!   detects.
 
 use std::ops::ControlFlow;
 
@@ -23,14 +23,13 @@ use crate::schema::{
     group_key, load, meta, parse_number, save, scan,
 };
 
-/// Grants a lease.
 pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<Reply, StoreError> {
     let request_key = group_key(&command.request.to_be_bytes(), command.group);
     if let Some(id) = load::<LeaseId>(batch, REQUEST, &request_key)? {
         return Ok(Reply::Lease(Box::new(describe(batch, id)?)));
     }
 
-    // An open container can lose a member when an operator has its datanode forgotten.
+    // An open container can lose a member when an operator removes its datanode.
     let has_members =
         |row: &ContainerRow| row.valid().count() >= containers::replicas_min(row.replication);
     let chosen = match command.container.filter(|id| id.group() == command.group) {
@@ -74,7 +73,8 @@ pub(crate) fn is_unused(rows: &impl Rows, group: OmGroupId) -> Result<bool, Stor
         return Ok(rows.get(META, meta::LAST_LEASE)?.is_none());
     }
 
-    // The rows of deleted containers stay. After a recovery, others may have yet to be adopted.
+    // The rows of deleted containers remain. After an unconfirmed restore, other containers may not
+    // have been adopted yet.
     let first = rows.seek(CONTAINER, &group.id(0).to_be_bytes(), None)?;
     let first = first.map(|(row_key, _)| parse_number(CONTAINER, &row_key)).transpose()?;
     Ok(first.is_none_or(|id| ContainerId(id).group() != group) && !is_unconfirmed(rows)?)

@@ -1,10 +1,12 @@
-//! The core: applies logged commands to rows. Pure: it uses no clock, no randomness and no
-//! settings.
+//! SCM's Raft state machine, which applies commands to rows.
 //!
-//! There is one file per noun. `apply` checks again what the leader saw, because the state may have
-//! changed in between. A command that is applied twice has the same effect as if applied once.
+//! Every replica must compute the same rows, so this module uses no clock, randomness or
+//! configuration. The leader makes its decisions on a view that may be outdated by the time a
+//! command is applied, so `apply` checks the preconditions again. Commands are idempotent: applying
+//! one twice has the same effect as applying it once.
 //!
-//! Not here: liveness and reports (`nodes`), the calls (`server`).
+//! Datanode liveness and reports are not replicated. They exist only in the leader's memory
+//! (`nodes`).
 
 mod changes;
 mod coding;
@@ -44,16 +46,16 @@ use crate::schema::{META, TABLES, load, meta, save};
 /// The result of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reply {
-    /// Done, now or before.
+    /// The command took effect, now or earlier.
     Done,
     /// The lease that was granted, now or before.
     Lease(Box<Lease>),
-    /// No open container fits and the command names no datanodes for a new one.
+    /// No open container is suitable, and the command specifies no datanodes for a new one.
     NoContainer,
     /// An earlier part of the batch is missing, because another batch with the same number came in
     /// between.
     OutOfOrder,
-    /// Nothing was done, because the state has changed or never allowed it.
+    /// The command was rejected for this reason and had no effect.
     Refused(&'static str),
 }
 
@@ -128,19 +130,20 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
     }
 }
 
-/// Returns the next number of a counter in [`META`]. Numbers begin at 1.
+/// Increments a counter in [`META`] and returns its new value. The first value is 1.
 fn next_number(batch: &mut WriteBatch<'_>, name: &[u8]) -> Result<u64, StoreError> {
     let number = last_number(batch, name)? + 1;
     save(batch, META, name, &number)?;
     Ok(number)
 }
 
-/// Returns the last number given, or 0 if there is none.
+/// Returns the last value of a counter, or 0 if it was never used.
 fn last_number(rows: &impl Rows, name: &[u8]) -> Result<u64, StoreError> {
     Ok(load(rows, META, name)?.unwrap_or(0))
 }
 
-/// Sets the state's time back, and with it the times from which the leader counts ages.
+/// Sets the state machine's time back, along with the creation times of open containers and token
+/// keys.
 fn set_clock_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<Reply, StoreError> {
     save(batch, META, meta::CLOCK, &now_ms)?;
     container::date_back(batch, now_ms)?;

@@ -1,9 +1,8 @@
-//! The records of the nodes ([`wire::cluster::node`]).
+//! The replicated records of nodes ([`wire::cluster::node`]). A node is a process that owns zero or
+//! more datanodes, one per data disk.
 //!
-//! Invariant: the datanodes at one address get their first owner in the same command. Otherwise one
-//! machine would count as two failure domains in between.
-//!
-//! Not here: their disks (`datanode`), whether they run (the leader's memory).
+//! Invariant: all datanodes at one address are first assigned to their node in the same command.
+//! Otherwise one machine would temporarily count as two failure domains.
 
 use store::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
@@ -47,8 +46,8 @@ pub(super) fn register(
     Ok(Reply::Done)
 }
 
-/// Returns whether a datanode without an owner belongs to the node at an address. One that last started
-/// before the node joined belongs to a lost predecessor on the same machine.
+/// Returns whether an unowned datanode belongs to the node at `address`. A datanode that last
+/// registered before the node joined belongs to a previous node on the same machine.
 pub(crate) fn may_claim(row: &DatanodeRow, address: Option<&HostPort>, joined_ms: UnixMs) -> bool {
     row.owner.is_none()
         && row.address.as_ref() == address
@@ -62,7 +61,7 @@ pub(super) fn owner_at_registration(
     address: Option<&HostPort>,
     known: Option<&DatanodeRow>,
 ) -> Result<Option<NodeId>, StoreError> {
-    // The node has got its first address or a new one, and its other disks still have the old one.
+    // The node has a new or first address, and its other disks still have the old one.
     if let Some(row) = known.filter(|row| row.owner.is_none() && row.address.as_ref() != address) {
         claim_datanodes(batch, node, row.address.as_ref(), 0)?;
         return Ok(Some(node));

@@ -1,10 +1,16 @@
-//! The eras of OM groups that are recovered while SCM goes on.
+//! Handles the recovery of a single OM group while SCM keeps running.
 //!
-//! The recovered metadata may need blocks that the group had freed. So its pending deletion
-//! transactions are *cancelled*: they keep their numbers and lose their blocks. Reconciliation finds
-//! those again that no key needs.
+//! Recovered metadata may be older than what SCM has seen. For example, the group deletes a key and
+//! sends its blocks to SCM, and is then restored from a backup that still has the key. Executing
+//! the pending deletion would destroy that key's data.
 //!
-//! Not here: refusing the calls of earlier eras (`server::restore`).
+//! Each recovery starts a new *era* of the group, identified by its `floor`, the number above which
+//! it allocates ids, which is higher in each era. When SCM first sees a new era, it *cancels* the
+//! group's pending deletion transactions, one page per command. The transactions keep their
+//! numbers, but their block lists are emptied. Blocks that really are unused are found later by
+//! reconciliation (`deletion::orphans`).
+//!
+//! `server::restore` rejects calls from earlier eras.
 
 use std::ops::ControlFlow;
 
@@ -42,7 +48,8 @@ pub(super) fn begin(batch: &mut WriteBatch<'_>, command: &BeginOmEra) -> Result<
     }
     let BeginOmEra { era: OmEra { group, floor }, from: (container, transaction) } = *command;
 
-    // An era numbers its batches from its floor. So one that is on its way has no effect.
+    // An era numbers its batches from its `floor`, so a batch of the old era that is still in
+    // flight has no effect.
     let progress = DeletionBatchRow { batch: floor, ..DeletionBatchRow::default() };
     save(batch, META, &group_key(meta::DELETION_BATCH, group), &progress)?;
 

@@ -1,11 +1,9 @@
-//! Pipelines: the datanodes that write an open container.
+//! Pipelines: the set of datanodes to which an open container is written.
 //!
-//! Each container has a pipeline of its own, whose members are its replicas. A lease stores them.
-//! Legacy leases refer to a row of the table `pipeline` instead, which is never written.
+//! Each container has its own pipeline, which consists of its replicas' datanodes. The members are
+//! stored in each lease. Legacy leases refer to the read-only `pipeline` table instead.
 //!
-//! Invariant: no datanode is in a pipeline twice.
-//!
-//! Not here: choosing the members (`placement`).
+//! Invariant: no datanode appears twice in a pipeline.
 
 use store::{Rows, StoreError, WriteBatch};
 use wire::ids::{DatanodeId, PipelineId};

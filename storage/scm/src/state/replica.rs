@@ -1,4 +1,9 @@
-//! The life of a replica.
+//! The replica lifecycle.
+//!
+//! A file on a datanode may be incomplete or outdated, so a report alone never makes it a usable
+//! replica. The container's row records the state of each replica, and clients read only VALID
+//! ones. Each new copy gets a higher *generation*, so that a delayed message about an earlier copy
+//! on the same datanode is recognized.
 //!
 //! ```text
 //!   begin_copy()          end_copy()            invalidate()
@@ -10,17 +15,17 @@
 //! ```
 //!
 //! Invariants:
-//! * Every VALID replica holds every acknowledged block of its container. So only replicas of
-//!   CLOSED containers are copied, and a copy becomes VALID only while its source is VALID. The
-//!   exceptions are damage, and a replica that was reinstated because of damage to all others. A
-//!   read-back finds what these lack.
-//! * No command removes the last VALID replica of a container or of one of its shards, unless OM has
-//!   declared the container empty. The exceptions are in `coding`.
+//! * Every VALID replica holds every acknowledged block of its container. Therefore only CLOSED
+//!   containers are copied, and a copy becomes VALID only while its source is VALID. The exceptions
+//!   are corruption, and a replica that was reinstated because all others were damaged. A read-back
+//!   finds the blocks that these lack.
+//! * No command removes the last VALID replica of a container or shard, unless OM has declared the
+//!   container empty. The exceptions are in `coding`.
 //! * A datanode has at most one replica of a container.
-//! * A generation is given only once.
-//! * A replica is dropped only after this was logged.
+//! * A generation is never reused within a container.
+//! * A replica is dropped only after the decision was logged.
 //!
-//! Not here: which replica to copy or drop (`replication`).
+//! `replication` decides which replicas to copy or drop.
 
 use store::{StoreError, WriteBatch};
 use wire::ids::{DatanodeId, Generation};
@@ -34,8 +39,8 @@ use crate::command::{
 };
 use crate::schema::{ContainerRow, ReplicaRow, ReplicaState, container};
 
-/// VALID -> INVALID, except for the last one. An open container is closed, or writers would go on
-/// without them.
+/// VALID -> INVALID, except for the last VALID replica. An open container is closed, because writes
+/// would otherwise continue without these replicas.
 pub(super) fn invalidate(
     batch: &mut WriteBatch<'_>,
     command: &InvalidateReplicas,
@@ -106,8 +111,8 @@ pub(super) fn end_copy(batch: &mut WriteBatch<'_>, command: &EndCopy) -> Result<
     Ok(Reply::Done)
 }
 
-/// COPYING or no row -> INVALID. The row then stands for whatever the datanode has of the
-/// container.
+/// COPYING or no row -> INVALID. The row then represents whichever file of the container the
+/// datanode has.
 pub(super) fn keep(batch: &mut WriteBatch<'_>, command: &KeepReplica) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let (datanode, generation) = command.replica;

@@ -1,19 +1,27 @@
-//! The rows of an SCM that was restored from a backup.
+//! Brings SCM's rows up to date after a restore from a backup.
 //!
-//! The datanodes have lived on since the backup. They hold newer containers, newer generations and
-//! higher deletion numbers, and the one with the highest may be absent. So a restore continues all
-//! numbers at a *floor* that none of them can have reached, and replicas at or below the floor are
-//! adopted when they are reported.
+//! The datanodes kept running after the backup was taken, so they hold containers, generations and
+//! deletion numbers that the backup does not know. If the backup ends at container 100 and the
+//! datanodes have containers up to 120, simply continuing would allocate id 101 a second time.
+//! Asking the datanodes for the highest number is unsafe, because the one that has it may be
+//! offline.
+//!
+//! A restore therefore advances all counters to a high-water mark (`floor`) that the lost SCM
+//! cannot have reached. A reported replica predates the restore if its container number, generation
+//! (which copy of the container it is) and deletion number are all at or below that mark. If the
+//! rows lack it, SCM *adopts* it: it adds the replica to the container's row, and creates that row
+//! if necessary. `RestoreRow::adoption` has the exceptions, such as a replica that may have missed
+//! writes.
 //!
 //! Invariants:
-//! * No container, generation, lease or deletion number of the lost group is given again.
-//! * Every VALID replica is sent a deletion above the floor, if only an empty one. So the replicas
-//!   of a container end with equal deletion numbers.
-//! * Until the restore is confirmed, no block or replica is deleted. The leader copies replicas only
-//!   to datanodes that have no file of the container.
-//! * Adoption removes no replica from a row, and it never brings back a retired container.
+//! * No container, generation, lease or deletion number from before the restore is reused.
+//! * Every VALID replica is sent a deletion transaction above the mark, an empty one if there is
+//!   nothing to delete. The replicas of a container thus converge on the same deletion number.
+//! * Until an operator confirms the restore, no block or replica is deleted, and the leader copies
+//!   replicas only to datanodes that have no file of the container.
+//! * Adoption never removes a datanode from a row, and never revives a retired container.
 //!
-//! Not here: which reports are proposed, and orders to datanodes (`crate::restore`).
+//! `server::restore` proposes adoptions and filters the orders to datanodes.
 
 use std::ops::ControlFlow;
 
@@ -72,8 +80,8 @@ pub(super) fn begin(
     let Restoration { now_ms, floor, .. } = restoration;
     let is_confirmed = restoration.is_confirmed && !is_unconfirmed(batch)?;
 
-    // No number grows faster than the time in milliseconds. A floor that follows the time is also
-    // above the numbers of an earlier restore from the same backup.
+    // No counter grows faster than the time in milliseconds. A high-water mark derived from the
+    // time also exceeds the numbers used after an earlier restore from the same backup.
     let mut highest = last_restore(batch)?.map_or(0, |restore| restore.floor);
     for name in [meta::CLOCK, meta::LAST_CONTAINER, meta::LAST_LEASE] {
         highest = highest.max(last_number(batch, name)?);
@@ -88,12 +96,12 @@ pub(super) fn begin(
         batch.delete(META, &group_key(meta::DELETION_BATCH, group))?;
     }
 
-    // The ids of token keys have only 32 bits, so they follow the minutes.
+    // Token key ids have only 32 bits, so they are derived from the time in minutes.
     let last_key = last_number(batch, meta::LAST_TOKEN_KEY)? + TOKEN_KEYS_SKIPPED;
     save(batch, META, meta::LAST_TOKEN_KEY, &last_key.max(floor / 60_000))?;
 
-    // The logged deletions may name blocks that OM's older backup still needs. Reconciliation finds
-    // the others again.
+    // Drop the pending deletions: they may list blocks that OM's older backup still needs.
+    // Reconciliation finds the unused ones again.
     let mut deleted_through = Vec::new();
     while let Some((row_key, _)) = batch.seek(DELETION, &deleted_through, None)? {
         batch.delete(DELETION, &row_key)?;
@@ -133,8 +141,8 @@ fn restore_container(
         row.close(now_ms);
     }
 
-    // A replica that was being copied or dropped may be the only one by now. An INVALID one is
-    // given up only after a read-back.
+    // A replica that was being copied or dropped may now be the only one. Marking it INVALID
+    // ensures that it is dropped only after a read-back.
     for replica in row.replicas.iter_mut().filter(|replica| replica.state != ReplicaState::Valid) {
         (replica.state, replica.source) = (ReplicaState::Invalid, None);
     }
@@ -143,8 +151,8 @@ fn restore_container(
     save_container(batch, id, &row)
 }
 
-/// Logs an empty deletion unless one is pending. A replica continues from the purged number when it
-/// does a deletion, so all replicas then reach the same number.
+/// Logs an empty deletion transaction unless one is pending. A replica that applies a transaction
+/// first advances to the purged number, so all replicas then reach the same number.
 fn level_deletions(
     batch: &mut WriteBatch<'_>,
     id: ContainerId,
@@ -157,7 +165,7 @@ fn level_deletions(
     save(batch, DELETION, &deletion_key(id, row.last_deletion), &DeletionRow { blocks: Vec::new() })
 }
 
-/// Lists the replicas that a datanode has reported and the restored rows do not know.
+/// Adds the reported replicas that the restored rows do not list.
 pub(super) fn adopt(
     batch: &mut WriteBatch<'_>,
     command: &AdoptReplicas,
@@ -207,8 +215,8 @@ fn adopt_container(
     let origin = found.shard.map(|shard| shard.origin).filter(|origin| *origin != found.container);
     let Some(origin) = origin else { return Ok(Some(row)) };
 
-    // The leader lets the shards serve once it has enough of them. If the origin is unknown too,
-    // nothing else could.
+    // The leader activates the coded container once enough shards are reported. If the origin is
+    // unknown too, the coded container serves immediately, because there is no alternative.
     let mut origin_row = match container(batch, origin)? {
         Some(origin_row) if origin_row.is_retired() => return Ok(None),
         Some(origin_row) => {
@@ -227,7 +235,7 @@ fn adopt_container(
     Ok(Some(row))
 }
 
-/// Lets deletions and moves go on.
+/// Allows deletions and moves to resume.
 pub(super) fn confirm(batch: &mut WriteBatch<'_>) -> Result<Reply, StoreError> {
     if let Some(restore) = last_restore(batch)? {
         save(batch, META, meta::RESTORE, &RestoreRow { is_confirmed: true, ..restore })?;
@@ -259,14 +267,14 @@ impl RestoreRow {
             return listed.is_none().then_some(ReplicaState::Invalid);
         }
 
-        // An empty stand-in for a replica does not know how its container is coded.
+        // An empty placeholder replica does not know its container's erasure code.
         if row.replication.code() != found.replication.code() && row.valid().count() > 0 {
             return None;
         }
 
-        // A copy is made only of a sealed container, and it is reported only once it is verified.
-        // The first replicas of a container may have missed writes, but that matters only if the
-        // backup has keys in the container.
+        // A later generation is a copy. It is complete, because only sealed containers are copied
+        // and a copy is reported only after verification. An original replica may have missed
+        // writes, but that matters only if the backup has keys in the container.
         let is_adoptable = if found.generation > row.generation {
             listed.is_none_or(|listed| match listed.state {
                 ReplicaState::Invalid => listed.generation.0 <= self.floor,
@@ -292,7 +300,7 @@ impl RestoreRow {
 }
 
 impl ContainerRow {
-    /// Continues generations and deletion numbers above `floor`, with no deletion pending.
+    /// Advances generations and deletion numbers to at least `floor`, with no deletion pending.
     fn skip_to(&mut self, floor: u64) {
         self.last_generation = self.last_generation().max(Generation(floor));
         self.last_deletion = self.last_deletion.max(floor);

@@ -1,8 +1,7 @@
-//! Keys with which OM signs block tokens and datanodes check them.
+//! The keys with which OM signs block tokens and datanodes verify them. `server::token_keys`
+//! generates and rotates them.
 //!
-//! Invariant: a key's id is never given to another secret.
-//!
-//! Not here: who makes the secret, and when (`server::token_keys`).
+//! Invariant: a key id is never reused for another secret.
 
 use std::ops::ControlFlow;
 
@@ -37,13 +36,14 @@ pub(super) fn add(batch: &mut WriteBatch<'_>, command: &AddTokenKey) -> Result<R
     Ok(Reply::Done)
 }
 
-/// Makes the keys from the future count as made now, so that they are rotated and expire as usual.
+/// Sets the creation time of keys to `now_ms` if it is in the future, so that they rotate and
+/// expire normally.
 pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
     for (key, created_ms) in
         all_keys(batch)?.into_iter().filter(|(_, created_ms)| *created_ms > now_ms)
     {
-        // A key that was made after the clock came back may expire before its date. Then the expiry
-        // is right.
+        // A key that was created after the clock went back may expire before its recorded creation
+        // time. Its expiry is then already correct.
         let life_ms = key.expires_ms.checked_sub(created_ms);
         let expires_ms = life_ms.map_or(key.expires_ms, |life_ms| now_ms + life_ms);
         let row = TokenKeyRow { secret: key.secret, created_ms: now_ms, expires_ms };
@@ -65,7 +65,7 @@ pub(crate) fn live_keys(
 fn all_keys(rows: &impl Rows) -> Result<Vec<(TokenKey, UnixMs)>, StoreError> {
     let mut keys = Vec::new();
     scan(rows, TOKEN_KEY, &[], None, |row_key, row: TokenKeyRow| {
-        // With one key a day, 32 bits outlast the machine.
+        // At one key per day, 32 bits do not overflow.
         let id = parse_number(TOKEN_KEY, row_key)? as u32;
         keys.push((
             TokenKey { id, secret: row.secret, expires_ms: row.expires_ms },

@@ -5,8 +5,8 @@
 //!   on a stolen disk.
 //! * Each step begins at the same node, which therefore decides between two rotations at once.
 //!
-//! Not here: the phases ([`wire::cluster::key_rotation`]), choosing the nodes (`nodes`), a node's step (the crate
-//! `node`), the reasons (docs/design/0055).
+//! Not here: the phases ([`wire::cluster::key_rotation`]), choosing the nodes (`nodes`), a node's
+//! step (the crate `node`), the reasons (docs/design/encryption.md#rotating-the-cluster-key).
 
 mod nodes;
 

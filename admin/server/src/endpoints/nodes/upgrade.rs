@@ -4,7 +4,7 @@
 //! Invariant: a level is raised only if every voter, learner, datanode and gateway has just
 //! reported that it supports it.
 //!
-//! Not here: the reasons (docs/design/0041).
+//! Not here: the reasons (docs/design/consensus.md#feature-levels).
 
 use std::collections::BTreeMap;
 

@@ -145,7 +145,7 @@ impl SparePool {
         self.preparing = self.preparer.as_ref().is_some_and(|preparer| request(preparer).is_ok());
     }
 
-    /// Takes over a spare if the preparer has finished one. Waits for it if `wait` is set.
+    /// Collects the spare if the background thread has finished it. Blocks for it if `wait` is set.
     pub(super) fn poll_preparing(
         &mut self,
         config: &LogConfig,

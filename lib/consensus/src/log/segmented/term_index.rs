@@ -47,7 +47,7 @@ impl TermIndex {
             self.runs.pop_back();
         }
         if from <= self.base_index {
-            // The base still counted entries that had been cut before their segment was recycled.
+            // The base included entries that were truncated before their segment was recycled.
             *self = TermIndex::new(from - 1, previous_term);
         }
     }

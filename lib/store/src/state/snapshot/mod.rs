@@ -1,22 +1,27 @@
-//! Snapshots: all rows at one applied index as a stream of bytes, and a state file made from such a
-//! stream.
+//! Snapshots: all rows at one applied index as a byte stream, and a state file built from one.
+//!
+//! A replica that is new, or too far behind to catch up from the log, needs a copy of the whole
+//! state, and so does a backup. The state may be larger than memory and lie on a hard disk, where
+//! reading or inserting rows in the wrong order costs a seek each. So a transfer has three steps:
+//!
+//! 1. The sender reads a pinned checkpoint in file order (`source`) and streams its rows with their
+//!    checksums (`records`).
+//! 2. The receiver sorts the rows by table and key (`sort`), inserts them into a new file next to
+//!    the state file, and verifies the state hash.
+//! 3. [`ReceivedSnapshot::install`] renames the new file over the old one.
+//!
+//! After a crash at any step, the replica has either its old state or the complete new one. The new
+//! state has its `installed` flag set until the log has caught up with it.
+//!
+//! A header precedes the stream:
 //!
 //! ```text
 //!  head    "FZSNAPSH" | feature level u32 | length u32 | MessagePack | crc32c u32
 //! ```
 //!
-//! `records` has the bytes of the stream, `source` reads it from a checkpoint, and `sort` puts the
-//! rows in order again.
-//!
-//! The receiver writes a new file beside the state file, and [`ReceivedSnapshot::install`] renames
-//! it. So after a crash at any step there is either the old state or the complete new one, with its
-//! `installed` flag.
-//!
 //! Invariants:
-//! * Before the rename the new file is complete and durable.
-//! * One receiver at a time ([`ReceiverSlot`]).
-//!
-//! Not here: when a snapshot is sent, and what the log does about it (see `consensus`).
+//! * The new file is complete and durable before the rename.
+//! * A replica receives at most one snapshot at a time ([`ReceiverSlot`]).
 
 mod records;
 mod sort;
@@ -60,7 +65,7 @@ const TRANSACTION_BYTES: usize = 2 << 20;
 /// Every transaction with a multiple of this number is durable, so that no sync takes long.
 const CHECKPOINT_TRANSACTIONS: u64 = 16;
 
-/// The head of a snapshot, which says what it holds.
+/// The header of a snapshot, which describes its contents.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SnapshotHead {
     /// The group's feature level, which is the stream's format.
@@ -180,7 +185,7 @@ impl SnapshotHead {
         })
     }
 
-    /// Returns the last entry that it holds.
+    /// Returns the last log entry that the snapshot reflects.
     pub fn cursor(&self) -> LogCursor {
         self.progress().cursor()
     }
@@ -238,7 +243,7 @@ struct StagedStateFile {
 }
 
 impl StagedStateFile {
-    /// Gives all errors of a full disk one form, which names the file.
+    /// Converts any disk-full error to `ReceiverFull`, which includes the file's path.
     fn explain(&self, error: SnapshotError) -> SnapshotError {
         let is_full = match &error {
             SnapshotError::File(StateFileError::Io { source, .. }) => crate::space::is_full(source),
@@ -269,8 +274,8 @@ impl Drop for StagedStateFile {
 }
 
 impl SnapshotReceiver {
-    /// Begins to receive the snapshot with this head, for the replica of `config`. Gives up rather
-    /// than leave the disk with less than `free_min` bytes.
+    /// Starts receiving the snapshot with this header for the replica of `config`. The transfer
+    /// fails if the disk has less than `free_min` bytes free at any step.
     pub fn begin(
         config: StateConfig,
         slot: &ReceiverSlot,
@@ -383,13 +388,13 @@ impl SnapshotReceiver {
         Ok((state, self.head.progress()))
     }
 
-    /// Makes the complete snapshot durable beside the state.
+    /// Writes the remaining rows and syncs the new file. The current state is unchanged.
     pub fn finish(mut self) -> Result<ReceivedSnapshot, SnapshotError> {
         let (_, progress) = self.rows()?;
         self.finish_at(progress)
     }
 
-    /// Makes what [`Self::rows`] returned durable beside the state, with its new progress.
+    /// Syncs the state that [`Self::rows`] returned, with the progress after any applied entries.
     pub fn finish_at(self, progress: AppliedProgress) -> Result<ReceivedSnapshot, SnapshotError> {
         let written = self.state.write_durably(|txn| {
             put_row(txn, IDENTITY, &identity_row(&self.file.config, progress.level))?;
@@ -397,8 +402,7 @@ impl SnapshotReceiver {
         });
         written.map_err(|error| self.file.explain(error.into()))?;
 
-        // Only now all of it is on the disk. The earlier checks did not see what the cache still
-        // held.
+        // Check again, because the earlier checks did not account for data that was still cached.
         self.file.check_free_space(self.free_min)?;
         // Closing writes once more. The sync after it makes that durable too.
         self.state.db.close();

@@ -1,4 +1,4 @@
-//! The records of a snapshot's stream: writing them, and checking them as they arrive.
+//! Encodes the records of a snapshot stream, and verifies them on arrival.
 //!
 //! ```text
 //!  stream   (row | padding)*  end
@@ -8,9 +8,9 @@
 //!  end      2 u8 | rows u64 | state hash u128 | crc32c of the record u32
 //! ```
 //!
-//! The rows come in any order, and the stream may be cut into pieces anywhere. Each row carries its
-//! checksum from the state file, which covers the table's name and the row key. The end carries the
-//! number of rows and the state hash. A receiver trusts nothing else.
+//! Rows arrive in any order, and the stream may be split at any byte. Each row keeps its checksum
+//! from the state file, which also covers the table name and the key. The end record holds the row
+//! count and the state hash, which detect missing or duplicated rows.
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -20,7 +20,7 @@ use crate::table::{row_hash, unseal_row};
 
 const KIND_ROW: u8 = 1;
 const KIND_END: u8 = 2;
-/// Shows that a sender without rows to send is still at work.
+/// A keepalive for periods in which the sender has no rows to send.
 pub(super) const PADDING: &[u8] = &[3];
 const ROW_HEADER: usize = 11;
 const END_SIZE: usize = 29;
@@ -29,7 +29,6 @@ const END_SIZE: usize = 29;
 /// than a command.
 const ROW_BYTES_MAX: usize = 4 << 20;
 
-/// The record of a row.
 #[derive(Clone, Copy)]
 pub(super) struct RowRecord<'b> {
     /// The whole record.
@@ -55,7 +54,7 @@ impl<'b> RowRecord<'b> {
         }))
     }
 
-    /// Returns the name of its table and its value, if they fit its checksum.
+    /// Verifies the row's checksum, and returns its table name and value.
     pub(super) fn check<'t>(
         &self,
         tables: &'t [String],

@@ -1,10 +1,9 @@
-//! Sorts the rows of a snapshot, which may be larger than memory.
+//! An external merge sort for the rows of a snapshot, which may be larger than memory.
 //!
-//! Rows arrive in the order of the sender's file. Inserted like that, each would cost a seek. So
-//! they are written to a scratch file in sorted runs, and the runs are merged afterwards. A snapshot
-//! that fits into one run stays in memory.
-//!
-//! Not here: checking the rows, which the receiver does again after the merge.
+//! Rows arrive in the order of the sender's file, and inserting them in that order would cost a
+//! seek each. So they are written to a scratch file in sorted runs, which are then merged. A
+//! snapshot that fits in one run stays in memory. The receiver verifies the rows again after the
+//! merge.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -21,8 +20,7 @@ use super::records::RowRecord;
 use crate::error::{SnapshotError, StateFileError};
 use crate::state::STATE_RUNS;
 
-/// Bytes of a run that are written or read at once. A hard disk moves this much in the time of a
-/// seek.
+/// I/O size for runs in bytes. A hard disk transfers this much in the time of one seek.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// The largest run in bytes.
@@ -48,8 +46,8 @@ struct SortedRun {
 }
 
 impl RowSorter {
-    /// Creates a sorter for about `total_bytes`. Runs are so long that a block of each takes as much
-    /// memory as one run, and at least `run_bytes_min` long.
+    /// Creates a sorter for about `total_bytes`. The run size balances the memory for sorting (one
+    /// run) against that for merging (one block per run), and is at least `run_bytes_min`.
     pub(super) fn new(disk: &Arc<dyn DiskIo>, total_bytes: u64, run_bytes_min: usize) -> Self {
         let balanced = total_bytes.saturating_mul(BLOCK_BYTES as u64).isqrt() as usize;
         Self {
@@ -146,7 +144,7 @@ impl RowSorter {
         run.buffer.resize(held + length as usize, 0);
         file.read_into(run.unread.start, &mut run.buffer[held..])?;
 
-        // The new state takes the space that the runs give back.
+        // Free the space that was read, because the new state file needs it.
         if self.disk.can_punch() {
             file.punch(run.unread.start, length)?;
         }

@@ -1,7 +1,7 @@
-//! Reads the stream of a snapshot out of a pinned checkpoint, in the order of the file.
+//! Produces a snapshot stream from a pinned checkpoint, in file order.
 //!
-//! The sender computes the state hash again while it reads. If the rows do not give the stored hash,
-//! the database is wrong and must never spread, so the stream gets no end.
+//! The sender recomputes the state hash as it reads. A mismatch means that its database is wrong.
+//! The stream then fails without an end record, so that no receiver installs it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ use crate::error::{SnapshotError, StoreError};
 use crate::state::PinnedCheckpoint;
 use crate::table::Table;
 
-/// A stream ends when its reader has taken nothing for this many seconds.
+/// A stream fails if its reader accepts nothing for this many seconds.
 const READER_TIMEOUT_S: u32 = 60;
 
-/// A stream is padded after this many nanoseconds without a row. The branches of a large state take
-/// minutes to read.
+/// Padding is sent after this many nanoseconds without a row. Reading the branch pages of a large
+/// state takes minutes and yields no rows.
 const PADDING_NS: u64 = 1_000_000_000;
 
 /// A snapshot that is being read.
@@ -76,8 +76,8 @@ impl SnapshotSource {
         &self.checkpoint
     }
 
-    /// Makes one read, and returns the whole records that it gave, which may be none. Returns `None`
-    /// after the stream's end. Blocking.
+    /// Performs one read and returns the complete records from it, which may be none. Returns
+    /// `None` after the end of the stream. Blocking.
     pub fn next_records(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         let Self { checkpoint, head, walk, totals, has_ended } = self;
         if *has_ended {
@@ -88,7 +88,8 @@ impl SnapshotSource {
             None => walk.insert(checkpoint.walk(ReadFrom::CacheOrMedium)?),
         };
 
-        // A row in a table of a later level is a bug. It ends the snapshot by the state hash.
+        // A row in a table of a later feature level is a bug. Skipping it fails the state hash
+        // check.
         let tables = &checkpoint.tables[..head.tables.len()];
         let (mut records, mut damaged) = (BytesMut::new(), None);
         let mut last: Option<&Table> = None;
@@ -118,8 +119,8 @@ impl SnapshotSource {
         Ok(Some(records.freeze()))
     }
 
-    /// Returns the stream. A task reads it, so that the checkpoint is released even if nobody polls
-    /// the stream any more. `on_damage` learns that this replica's state is damaged.
+    /// Returns the stream. A separate task reads the checkpoint, so that it is released even if the
+    /// stream is no longer polled. `on_damage` is called if this replica's state is corrupt.
     pub fn into_stream(
         self,
         share: Arc<ScanShare>,

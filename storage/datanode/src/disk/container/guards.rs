@@ -27,8 +27,8 @@ impl ExtentReservation {
         self.header.block.local
     }
 
-    /// Makes `extent` the one that readers of a repaired block get. Call only after its bytes were
-    /// synced and read back.
+    /// Switches readers of a repaired block to `extent`. Call only after its bytes were synced and
+    /// read back.
     pub(crate) fn settle_repair(mut self, state: &mut ContainerInner, extent: Extent) {
         self.is_settled = true;
         state.in_flight.remove(&self.offset);
@@ -81,7 +81,7 @@ impl Drop for ExtentReservation {
     }
 }
 
-/// A block that is not punched while this lives.
+/// A guard that keeps a block's extent from being punched.
 pub(crate) struct PinnedBlock {
     pub(crate) container: Arc<Container>,
     pub(crate) local: LocalId,

@@ -1,26 +1,30 @@
-//! One replica of a container: which space of its file is allocated, which blocks are durable, who
-//! is reading.
+//! One replica of a container: allocates space in its file, and tracks its writers and readers.
 //!
 //! ```text
-//! file: | header | seal | extent | extent | (hole) | extent | ... zeros, prepared | reserved |
-//!                                                   next_offset ^   zeroed_end ^   ^ allocated_end
+//! | header | seal | extent | (hole) | extent | zero-filled | allocated |
+//!                                next_offset ^  zeroed_end ^           ^ allocated_end
 //! ```
 //!
-//! Space is allocated once and in order: an extent belongs to one write forever, even if that write
-//! fails. A write is listed in `writing` and `in_flight` until its bytes are synced. Then its block
-//! is in `recent` until the index has it. Readers pin a block, so that deletion punches only what
-//! no reader uses.
+//! The *seal* is a page that is written when the replica stops accepting new blocks.
 //!
-//! Lock order: `growth` and `file` before `state`, and the disk's index writer before `state`.
+//! Space is allocated sequentially and never reused: an extent belongs to one write permanently,
+//! even if that write fails. So a delayed write or a repeated hole punch cannot hit another block.
+//! The file is zero-filled ahead of the writers, so that syncing a small block does not also have
+//! to update file system metadata.
+//!
+//! A write is listed in `writing` and `in_flight` until its bytes are synced. Its block is then in
+//! `recent` until the index has a row for it. A reader *pins* its block, and deletion does not
+//! punch a pinned block.
+//!
+//! The lock `state` guards these offsets and lists, `growth` is held to extend or zero the file,
+//! and `file` guards the open handle. Take `growth`, `file` and the disk's index writer before
+//! `state`.
 //!
 //! Invariants:
-//! * A local id is written at most once, and never after it was deleted. Only a repair gives a block
-//!   another extent.
-//! * Zeros are written only at or above `zeroed_end`, under `growth`. No space there is allocated
-//!   meanwhile.
-//!
-//! Not here: the bytes of extents (`write`, `read`), the sync (`group_commit`), deletion
-//! (`deletion`).
+//! * A local id (a block's number in its container) is written at most once, and never after it was
+//!   deleted. Only a repair moves a block to another extent.
+//! * Zeros are written only at or above `zeroed_end`, while holding `growth`. No extent is
+//!   allocated there in the meantime.
 
 mod guards;
 mod state;
@@ -65,13 +69,13 @@ pub(crate) struct Container {
 /// A deletion that is being committed to the index.
 pub(crate) struct BlockDeletion {
     pub(crate) container: Arc<Container>,
-    /// The last transaction that it carries out.
+    /// The last deletion transaction that it applies.
     pub(crate) transaction: u64,
-    /// The ids of all its transactions.
+    /// The block ids in all its transactions.
     pub(crate) blocks: BTreeSet<LocalId>,
     /// Live blocks to remove.
     pub(crate) removed: Vec<(LocalId, Extent)>,
-    /// Quarantined extents with these ids. They can go as well, since OM has freed the ids.
+    /// Quarantined extents with these ids. They are freed too, because OM has deleted the ids.
     pub(crate) quarantined: Vec<(LocalId, Extent)>,
 }
 
@@ -81,7 +85,7 @@ pub(crate) enum WriteAdmission {
     Reserved(ExtentReservation),
     /// The block is durable already. This may be a repeated request.
     Exists(Extent),
-    /// The file must grow first, which may block. Ask again from a blocking thread.
+    /// The file must grow first, which may block. Retry on a blocking thread.
     MustWait,
 }
 
@@ -144,8 +148,8 @@ impl Container {
         Ok(file)
     }
 
-    /// Compares a file that is opened for the first time with its row. They differ only if somebody
-    /// has replaced the file or the index. A damaged header page is left to the scrub.
+    /// Compares a file with its index row when it is first opened. They differ only if the file or
+    /// the index was replaced externally. A damaged header page is left to the scrub.
     fn check_file(self: &Arc<Self>, file: &dyn BlockFile) -> Result<(), BlockError> {
         let length =
             file.length().map_err(|error| self.disk.io_failed("open a container", error))?;
@@ -173,8 +177,8 @@ impl Container {
         ContainerHeader::decode(&page).is_some_and(|found| found != self.header)
     }
 
-    /// Checks that the file still has its name. An open file stays readable without one, so no read
-    /// would notice before the next start. Blocking.
+    /// Checks that the file has not been unlinked. An unlinked file stays readable while it is
+    /// open, so reads would not notice before the next start. Blocking.
     pub(crate) fn check_name(&self) -> Result<Option<RemovedFile>, BlockError> {
         let has_name = match self.disk.io.open(&file_name(self.id()), OpenMode::Existing) {
             Ok(_) => true,
@@ -195,7 +199,7 @@ impl Container {
         Ok(self.state.lock().removed)
     }
 
-    /// Returns whether the file is open and has no name. This reads nothing from the disk.
+    /// Returns whether the file is open but unlinked. This reads nothing from the disk.
     pub(crate) fn has_unlinked_file(&self) -> bool {
         let file = self.file.lock().clone();
         file.is_some_and(|file| file.is_unlinked().unwrap_or(false))
@@ -228,8 +232,8 @@ impl Container {
         Ok(())
     }
 
-    /// Closes the file if nothing more will be written to it; returns whether it did. Reads under
-    /// way keep it open.
+    /// Closes the file if nothing more will be written to it, and returns whether it did. Reads in
+    /// progress keep it open.
     pub(crate) fn close_file_if_sealed(&self) -> bool {
         let mut slot = self.file.lock();
         let is_idle = {
@@ -291,8 +295,8 @@ impl Container {
         reserved: u64,
         may_block: bool,
     ) -> Result<WriteAdmission, BlockError> {
-        // After the look in `recent`: a block enters the index before it leaves `recent`, so one of
-        // them finds it.
+        // This must follow the lookup in `recent`. A block enters the index before it leaves
+        // `recent`, so one of the two lookups finds it.
         let existing = self.disk.index.block(self.id(), local);
         if let Some(extent) = existing.map_err(|error| BlockError::Index(error.to_string()))? {
             return Ok(WriteAdmission::Exists(extent));
@@ -318,8 +322,8 @@ impl Container {
         Ok(WriteAdmission::Reserved(reservation))
     }
 
-    /// Allocates an extent for a repair at the end of the sealed file. It may take half of the
-    /// disk's reserve. It blocks.
+    /// Allocates an extent for a repair at the end of the sealed file. It may use half of the
+    /// disk's reserve. Blocking.
     pub(crate) fn reserve_for_repair(
         self: &Arc<Self>,
         local: LocalId,
@@ -329,7 +333,7 @@ impl Container {
         let _growth = self.growth.lock();
         let _claim = self.disk.claim(SpaceUse::Replacement, size)?;
 
-        // After a crash, the start must look at what the repair has appended.
+        // Make sure that crash recovery scans what the repair appends.
         if !std::mem::replace(&mut self.state.lock().needs_recovery, true) {
             self.disk.mark_dirty(self);
             self.disk
@@ -362,8 +366,8 @@ impl Container {
         Ok(reservation)
     }
 
-    /// Returns the offset of `size` bytes that belong to this write forever, or None if that would
-    /// block and must not.
+    /// Allocates `size` bytes to this write and returns their offset. Returns None if that would
+    /// block and `may_block` is false.
     fn allocate(
         self: &Arc<Self>,
         local: LocalId,
@@ -423,9 +427,10 @@ impl Container {
         Ok(Some(take(&mut state, local, size)))
     }
 
-    /// Refuses a block that does not fit and marks the container as full. The first block always
-    /// fits; otherwise a container smaller than one block would refuse forever. No block fits once
-    /// replicas have reached [`Disk::convertible_bytes_max`] or [`Disk::rewritable_bytes_max`].
+    /// Rejects a block that does not fit, and marks the container as full. The first block is
+    /// exempt from the size limit, or a block larger than that limit could never be stored. No
+    /// block fits once the replica has reached [`Disk::convertible_bytes_max`] or
+    /// [`Disk::rewritable_bytes_max`].
     fn check_fit(&self, state: &mut ContainerInner, size: u64) -> Result<(), BlockError> {
         if let Some(why) = state.refusal() {
             return Err(BlockError::Refused(self.id(), why));
@@ -493,7 +498,7 @@ impl Container {
         Ok(())
     }
 
-    /// Looks up where `local` lies and keeps it from being punched while the returned value lives.
+    /// Looks up the extent of `local`, and keeps it from being punched until the guard is dropped.
     pub(crate) fn pin(self: &Arc<Self>, local: LocalId) -> Result<PinnedBlock, BlockError> {
         self.disk.check_readable(self.id())?;
         self.disk.scrub.note_client();
@@ -576,14 +581,14 @@ impl Container {
         }
     }
 
-    /// Records that a block is not here although somebody expects it, and reports it to SCM.
+    /// Records that an expected block is missing, and reports it to SCM.
     pub(crate) fn record_missing_block(self: &Arc<Self>, local: LocalId) {
         if self.state.lock().add_missing(local) {
             self.disk.mark_dirty(self);
         }
     }
 
-    /// Replaces what is known to be missing among the ids of the range `among`.
+    /// Replaces the set of missing blocks within the id range `among`.
     pub(crate) fn set_missing(
         self: &Arc<Self>,
         among: RangeInclusive<LocalId>,
@@ -604,7 +609,7 @@ impl Container {
         }
     }
 
-    /// Forgets recorded damage to blocks that were deleted or turned out to be whole.
+    /// Clears the damage records of blocks that were deleted or turned out to be intact.
     pub(crate) fn forget_unreadable(self: &Arc<Self>, is_forgotten: impl Fn(LocalId) -> bool) {
         let has_changed = {
             let mut state = self.state.lock();
@@ -703,7 +708,7 @@ impl Container {
         }
 
         let Some(deletion) = deletion else { return };
-        // Blocks may have been settled since that row was made, so the numbers are computed again.
+        // More blocks may have become durable since that row was built, so recompute the counters.
         let row = self.row(&state, Some(deletion));
         (state.used_bytes, state.block_count) = (row.used_bytes, row.block_count);
         (state.quarantined_pages, state.deletion_done) = (row.quarantined_pages, row.deletion_done);
@@ -761,7 +766,7 @@ impl Container {
 /// The generation that SCM opens containers with. Copies have higher ones.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-/// Stands for an extent that is not known yet.
+/// A placeholder for an extent that has not been looked up yet.
 pub(crate) const EMPTY_EXTENT: Extent =
     Extent { offset: 0, size: 0, length: 0, digest: wire::storage::chunk::BlockDigest(0) };
 

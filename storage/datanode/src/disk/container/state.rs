@@ -20,21 +20,20 @@ pub(crate) struct ContainerInner {
     pub(crate) allocated_end: u64,
     /// Whether the seal is durable.
     pub(crate) is_sealed: bool,
-    /// Whether only the row is known, because the file was not opened since the start.
+    /// Whether the file has not yet been opened and compared with its row since the start.
     pub(crate) is_unchecked: bool,
     /// Whether the sealed file may hold more than the rows say, so that the next start must read it.
     pub(crate) needs_recovery: bool,
-    /// Whether it is closing, by SCM's order or after a crash. It is sealed once no write is under
-    /// way.
+    /// Whether it is closing, by SCM's order or after a crash. It is sealed once no write is in
+    /// progress.
     pub(crate) is_closing: bool,
     /// A block did not fit.
     pub(crate) is_full: bool,
-    /// Whether the replica was dropped.
     pub(crate) is_dropped: bool,
-    /// What is left of the file, if somebody has removed it. The next start finds that out anew.
+    /// Set if the file was removed externally. Not persisted: the next start detects it again.
     pub(crate) removed: Option<RemovedFile>,
-    /// Whether there is damage beyond single blocks: in the header, in rows of the index, in
-    /// unreadable places. Only a new copy mends that.
+    /// Whether there is damage that is not confined to known blocks: a bad header page, corrupt
+    /// index rows or unreadable regions. Only a new copy of the replica fixes that.
     pub(crate) is_damaged: bool,
     /// How often a damaged block did not fit into `damaged_blocks`. Unless this is 0, a repair
     /// checks every block.
@@ -45,8 +44,8 @@ pub(crate) struct ContainerInner {
     /// Blocks that OM lists as live and that are not here. They do not make the replica unhealthy,
     /// because OM's list may be old and the block just deleted.
     pub(crate) missing_blocks: BTreeSet<LocalId>,
-    /// Pages left by a crash that belong to no whole block. Not damage: as far as is known, none
-    /// was acknowledged.
+    /// Pages left by a crash that belong to no intact block. They do not count as damage, because
+    /// none of them is known to have been acknowledged.
     pub(crate) quarantined_pages: u64,
     /// The extents among them whose header can be read.
     pub(crate) quarantined: Vec<(LocalId, Extent)>,
@@ -58,7 +57,7 @@ pub(crate) struct ContainerInner {
     pub(crate) repair: RepairState,
     /// Number of copies being made from this replica. Nothing is punched meanwhile.
     pub(crate) fetches: u32,
-    /// Ids with a write under way.
+    /// Ids with a write in progress.
     pub(crate) writing: HashSet<LocalId>,
     /// Extents that are allocated but not yet durable, by offset.
     pub(crate) in_flight: BTreeMap<u64, LocalId>,
@@ -72,8 +71,8 @@ pub(crate) struct ContainerInner {
     pub(crate) to_punch: Vec<(LocalId, Extent)>,
     /// Number of readers by block.
     pub(crate) pins: HashMap<LocalId, u32>,
-    /// Where the blocks lie in this file, once a rewritten file has replaced it. The replica then
-    /// counts as dropped, but it still serves the readers that have found it.
+    /// The extents of the blocks in this file, set once a rewritten file has replaced it. The
+    /// replica then counts as dropped, but still serves the readers that hold a reference to it.
     pub(crate) replaced: Option<BTreeMap<LocalId, Extent>>,
 }
 
@@ -100,7 +99,7 @@ pub(crate) struct RepairState {
 }
 
 impl ContainerInner {
-    /// Returns why the replica takes no more blocks, if it does not.
+    /// Returns why the replica accepts no more blocks, or None if it accepts them.
     pub(crate) fn refusal(&self) -> Option<&'static str> {
         match self {
             Self { is_dropped: true, .. } => Some("its replica here is dropped"),
@@ -141,7 +140,7 @@ impl ContainerInner {
         !self.is_sealed || self.repair.is_running
     }
 
-    /// Returns whether only a new copy can mend the damage.
+    /// Returns whether only a new copy of the replica can fix the damage.
     pub(super) fn needs_replacement(&self) -> bool {
         let lacks_blocks = self.is_unhealthy() || !self.missing_blocks.is_empty();
         self.is_damaged || self.removed.is_some() || (self.repair.lacks_space && lacks_blocks)

@@ -1,15 +1,14 @@
-//! Writes the new extent of a repaired block, and makes it the block's extent.
+//! Writes the new extent of a repaired block, and switches the block to it.
 //!
-//! The new extent lies after the end that the seal names. It is synced and read back. Then one
-//! durable commit of the index changes the block's row and records a pending punch for the old
-//! extent. After a crash before that commit, the next start finds the new extent by a scan.
+//! A block is never repaired in place. The new extent is appended to the sealed file, synced and
+//! read back. Then one durable index commit points the block's row to it and records a pending
+//! punch for the old extent. After a crash before that commit, the old extent is still valid, and
+//! recovery finds the new one by scanning the end of the file.
 //!
 //! Invariants:
-//! * The new extent has every chunk that the old one still had intact.
-//! * An old extent is punched only if the new one is whole. Otherwise it is kept as a quarantined
-//!   extent, because a sector that cannot be read now may be readable later.
-//!
-//! Not here: where the chunks come from (`sources`).
+//! * The new extent has every chunk that was still intact in the old one.
+//! * The old extent is punched only if the new one is complete. Otherwise it is kept as a
+//!   quarantined extent, because a sector that is unreadable now may be readable later.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,7 +25,7 @@ use crate::format::extent::{Extent, ExtentTrailer, PAGE_BYTES, encode_crcs};
 use crate::index::{IndexBatch, IndexError};
 use crate::metrics;
 
-/// An extent that is being written. It gets its space with the first write. All writes block.
+/// An extent that is being written. Its space is allocated by the first write. All writes block.
 pub(super) struct NewExtent {
     container: Arc<Container>,
     local: LocalId,
@@ -54,7 +53,8 @@ impl NewExtent {
         Some(*self.lacking.first()?..*self.lacking.last()? + 1)
     }
 
-    /// Returns whether it is worth finishing, by [`StoredBlock::unreadable_count`] of the block.
+    /// Returns whether the new extent would be complete, or at least better than the current one,
+    /// whose [`StoredBlock::unreadable_count`] is given.
     pub(super) fn is_better_than(&self, unreadable_count: Option<u64>) -> bool {
         let unreadable_count = unreadable_count.unwrap_or(self.list.count());
         self.lacking.is_empty() || (self.lacking.len() as u64) < unreadable_count
@@ -106,8 +106,8 @@ impl NewExtent {
         self.write_at(data + number * CHUNK_BYTES as u64, chunk)
     }
 
-    /// Takes the extent's space out of `self`. The first call allocates it and writes the header,
-    /// by which the next start recognises what a crash has left.
+    /// Takes the reservation out of `self`. The first call allocates it and writes the extent
+    /// header, so that crash recovery can identify a partial extent.
     fn take_reservation(&mut self) -> Result<ExtentReservation, BlockError> {
         if let Some(reservation) = self.reservation.take() {
             return Ok(reservation);
@@ -134,7 +134,6 @@ pub(super) struct RepairedBlock {
 }
 
 impl RepairedBlock {
-    /// Returns the block's length in bytes.
     pub(super) fn length(&self) -> u64 {
         self.extent.length
     }
@@ -146,15 +145,17 @@ impl RepairedBlock {
     /// Returns whether there is any sign that this replica had the block and lost it.
     ///
     /// A write that is in progress when its container closes can reach only some of the replicas.
-    /// The writer then repeats it in another container, but the stray block is still copied, so that
-    /// the replicas are equal. Counting that as a repair would report healthy disks as failing.
+    /// The writer then repeats it in another container, but repair still copies the unused block,
+    /// so that the replicas are equal. Counting that as a repair would report healthy disks as
+    /// failing.
     fn replaces_damage(&self, row: &BlockRow, state: &ContainerInner) -> bool {
         !matches!(row, Ok(None))
             || state.missing_blocks.contains(&self.reservation.local())
             || state.quarantined_pages > 0
     }
 
-    /// Makes it the block's extent in memory, and adds the fate of its earlier extents to `batch`.
+    /// Switches the block to the new extent in memory. Adds rows to `batch` that punch or
+    /// quarantine its earlier extents.
     fn replace(self, row: BlockRow, state: &mut ContainerInner, batch: &mut IndexBatch) {
         let (id, local) = (self.reservation.container.id(), self.reservation.local());
         let old = match row {
@@ -222,8 +223,8 @@ pub(super) fn commit(
     deletion::punch_deleted(container)
 }
 
-/// Changes the rows of the blocks in one durable commit. Returns the number of damaged or lost blocks
-/// that are whole now, and their length in bytes.
+/// Updates the rows of the blocks in one durable commit. Returns the number and the total length of
+/// the damaged or lost blocks that are now intact.
 fn switch_extents(
     container: &Arc<Container>,
     mut blocks: Vec<RepairedBlock>,

@@ -1,28 +1,46 @@
-//! Repairs the blocks that a sealed replica lacks or cannot read.
+//! Repairs individual damaged or missing blocks of a sealed replica from the other replicas.
+//!
+//! Copying a container of 5 GiB because of one bad sector is wasteful. It also cannot help if every
+//! replica has some damage, because a copy has only one source. A repair works chunk by chunk
+//! instead, and combines all replicas. Take a block of four chunks, where `x` is a damaged one:
 //!
 //! ```text
-//!   blocks to look at: those known to be damaged or missing, and those that only a source lists
-//!     `- whole after all --> forget the damage
-//!     `- take each chunk from this replica, or else from the first source that has it intact
-//!          `- better than before --> a new extent at the file's end --> sync, read back, commit
+//! chunk          0    1    2    3
+//! this replica   ok   x    x    ok
+//! source A       x    ok   x    ok
+//! source B       ok   x    ok   x
+//! taken from     here A    B    here
 //! ```
 //!
-//! A shard computes the chunks that it lacks from the other shards (`crate::replication::piece`).
+//! No replica can serve this block alone, but the repair restores all of it. Mixing sources is safe
+//! because each chunk is verified against the chunk list, and that list against the block's digest.
 //!
-//! A repair costs about as many writes as the block is long. If a chunk is intact nowhere, the rest
-//! of its block is still stored, and the block stays marked as damaged.
+//! # The steps
 //!
-//! A repair is *finished* when every source has answered for all that is still lacking. Only then
-//! is its ticket reported, which tells SCM that the same order would not help again.
+//! The candidates are the blocks known to be damaged or missing, followed by those that only a
+//! source lists. If there was too much damage to list, all blocks are candidates. For each of them:
 //!
-//! Invariants:
-//! * A deleted block does not come back. A block that is not here is taken only from a source that
-//!   has done at least the deletions that this replica had done when the repair began. Later
-//!   deletions record their ids until the repair ends.
-//! * No intact chunk is given up (see `extent`).
+//! 1. Read the local block. If it is intact after all, clear its damage record.
+//! 2. Get its chunk list: the local one, a source's, or one computed from the local data.
+//! 3. Fetch each lacking chunk from the first source that has it intact (`sources`). A shard
+//!    computes its lacking chunks from the other shards instead (`replication::piece`).
+//! 4. If the result is better than what clients can read now, append it to the file as a new
+//!    extent. New extents are synced, read back and committed in batches (`extent`).
 //!
-//! Not here: when a replica is repaired (SCM), finding damage (`read`, `verify`), the sending end
-//! (`fetch`).
+//! If a chunk is intact nowhere, the rest of the block is still stored, and it stays marked as
+//! damaged.
+//!
+//! Each order from SCM has a *ticket*, a hash of its inputs. The replica reports the ticket as
+//! finished only if every source has responded for everything that is still lacking. This tells SCM
+//! that repeating the order would not help.
+//!
+//! # Invariants
+//!
+//! * A deleted block is never resurrected. A source that lags behind with deletions still has
+//!   blocks that were deleted here. So a block that is absent here is taken only from a source that
+//!   has applied all the deletions that this replica had applied when the repair started. Later
+//!   deletions record their ids until the repair ends, and the commit skips those.
+//! * No intact chunk is discarded (see `extent`).
 
 mod extent;
 mod sources;
@@ -56,7 +74,7 @@ const BATCH_BLOCKS: usize = 256;
 /// Number of rewritten bytes after which they are committed. Until then they take space twice.
 const BATCH_BYTES: u64 = 16 << 20;
 
-/// Carries out an order that [`RepairQueue::admit`] accepted.
+/// Executes an order that [`RepairQueue::admit`] accepted.
 pub(crate) async fn run(
     queue: Arc<RepairQueue>,
     container: Arc<Container>,
@@ -85,14 +103,12 @@ pub(crate) async fn run(
     disk.changed(id);
 }
 
-/// Runs work that blocks.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
 ) -> Result<T, BlockError> {
     task::spawn_blocking(work).await.map_err(|_| BlockError::Stopping)?
 }
 
-/// The repair of one replica.
 struct Repair {
     container: Arc<Container>,
     sources: Sources,
@@ -100,7 +116,7 @@ struct Repair {
     bytes_per_second: u64,
     /// Blocks that are rewritten but not committed.
     batch: Vec<RepairedBlock>,
-    /// Why a later attempt may achieve more.
+    /// A failure that left the repair incomplete, so that a retry may achieve more.
     obstacle: Option<BlockError>,
 }
 
@@ -111,8 +127,8 @@ impl Repair {
         order: RepairOrder,
     ) -> Result<Self, BlockError> {
         blocking(move || {
-            // Under this lock, every deletion is either in the number or still has to record its
-            // ids.
+            // Under this lock, every deletion is either included in `deletion_done`, or runs later
+            // and records its ids.
             let deletion_done = {
                 let _writer = container.disk.index_writer.lock();
                 let mut state = container.state.lock();
@@ -153,12 +169,14 @@ impl Repair {
             (&state.damaged_blocks | &state.missing_blocks, state.unlisted_damage)
         };
 
-        // Known damage comes first, which makes space in its list for what is found later.
+        // Repair the known damage first, which frees entries in the bounded list for damage found
+        // later.
         let reader = container.clone();
         blocking(move || reader.file()?.drop_cached(u64::MAX).map_err(BlockError::from_io)).await?;
         self.repair_all(known.iter().copied()).await?;
 
-        // Then come the blocks that only sources have, and all of ours if damage is not listed.
+        // Then repair the blocks that only sources have. If the damage list has overflowed, check
+        // all local blocks too.
         let mut others = self.sources.block_ids(&mut self.obstacle).await;
         if !others.is_empty() || unlisted > 0 {
             let reader = container.clone();
@@ -201,7 +219,7 @@ impl Repair {
         self.commit().await
     }
 
-    /// Commits the batch, and waits as long as the bandwidth limit demands for it.
+    /// Commits the batch, then sleeps as long as the bandwidth limit requires.
     async fn commit(&mut self) -> Result<(), BlockError> {
         if self.batch.is_empty() {
             return Ok(());
@@ -226,7 +244,7 @@ impl Repair {
         })
         .await?;
 
-        // A damaged block is also written.
+        // A damaged block is both read and written, so it counts twice.
         let bytes = if block.is_some() { 2 * length } else { length };
         self.container.disk.throttle.wait_for_turn(bytes).await;
         let Some(block) = block else { return Ok(()) };
@@ -303,7 +321,7 @@ impl Repair {
         let piece = self.sources.piece(shard, local, &block.stored).await;
         let Ok(mut piece) = piece.map_err(&mut note) else { return Ok(None) };
 
-        // Without its chunk list, the piece is computed once more to learn that.
+        // If the local chunk list is lost, compute the entire piece an extra time to obtain it.
         let list = match &block.list {
             Some(list) => Ok(list.clone()),
             None => piece.chunk_list(self.container.block(local)).await,
@@ -355,7 +373,7 @@ impl Drop for Repair {
     }
 }
 
-/// A block that this replica lacks or does not have whole.
+/// A block that is missing or damaged in this replica.
 struct DamagedBlock {
     stored: Arc<StoredBlock>,
     /// Our chunk list, if it is intact.
@@ -365,7 +383,7 @@ struct DamagedBlock {
 }
 
 impl DamagedBlock {
-    /// Reads a block. If it is whole, forgets its damage and returns None. Blocking.
+    /// Reads a block. If it is intact, clears its damage record and returns None. Blocking.
     fn examine(
         container: &Arc<Container>,
         local: LocalId,

@@ -1,10 +1,8 @@
-//! Asks the other replicas for block ids, chunk lists and chunks.
+//! Fetches block ids, chunk lists and chunks from the other replicas during a repair.
 //!
-//! A source that fails is not asked again in this repair, so that each block does not wait for it.
-//! Whenever a source cannot be used, the caller learns why, because the repair must be tried again
-//! if something is still lacking.
-//!
-//! Not here: checking the chunks (`extent`).
+//! A source that fails is not contacted again in the same repair, because every block would wait
+//! for its timeout. Failures are returned in an `obstacle` argument, so that the repair is retried
+//! if data is still lacking. The chunks are verified in `extent`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,7 +33,7 @@ pub(super) struct Sources {
     datanodes: Arc<Datanodes>,
     container: ContainerId,
     order: RepairOrder,
-    /// The last deletion transaction that the replica under repair had done at the beginning.
+    /// The last deletion transaction that the local replica had applied when the repair started.
     deletion_done: u64,
     /// For each source, why it has failed.
     failures: Vec<Option<Failure>>,
@@ -68,7 +66,7 @@ impl Sources {
         self.order.sources.len()
     }
 
-    /// Returns the ids of all blocks of the sources that have other blocks than we do.
+    /// Returns all block ids of those sources whose set of blocks differs from ours.
     pub(super) async fn block_ids(&mut self, obstacle: &mut Option<BlockError>) -> BlockIds {
         let mut ids = BlockIds::new();
         for source in 0..self.count() {

@@ -1,5 +1,5 @@
-"""Nobody can use up what all users share (docs/design/0021-shared-resources.md). The limits have
-their defaults.
+"""Nobody can use up what all users share (docs/design/resource-limits.md). The limits have their
+defaults.
 """
 
 import contextlib

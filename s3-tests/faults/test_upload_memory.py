@@ -1,4 +1,5 @@
-"""Uploads take bounded memory, and slow ones still get long blocks (docs/design/0050)."""
+"""Uploads take bounded memory, and slow ones still get long blocks
+(docs/design/data-path.md#admission-control)."""
 
 import contextlib
 import hashlib

@@ -59,7 +59,7 @@ pub(crate) struct CallLog {
     /// How long a gateway loses in its next request for a key: after its look-up, or before its
     /// commit.
     pub(crate) holds: Mutex<BTreeMap<(NodeIndex, String), Duration>>,
-    /// How late further OM groups get the answers of group 0, by the name of the call.
+    /// How late secondary OM groups get the answers of group 0, by the name of the call.
     pub(crate) late_answers: Mutex<BTreeMap<&'static str, Duration>>,
     /// The sessions that gateways have opened.
     pub(crate) sessions: Mutex<Vec<SessionId>>,
@@ -148,7 +148,7 @@ impl Hooks for NodeHooks {
         let first_level = config.replica.first_level;
         self.configure_replica(&mut config.replica);
         if let Some(om) = &mut config.first_group {
-            // No old program has founded a further group.
+            // No old program has founded a secondary group.
             config.replica.first_level = first_level;
             *om = Arc::new(FirstGroupTap { log: self.log.clone(), om: om.clone() });
         }
@@ -200,7 +200,7 @@ impl Hooks for NodeHooks {
     }
 }
 
-/// A further OM group's client of group 0.
+/// A secondary OM group's client of group 0.
 struct FirstGroupTap {
     log: Arc<CallLog>,
     om: Arc<dyn OmService>,

@@ -31,7 +31,7 @@
 //! | `batch`, `planted` | many runs; those that catch planted bugs |
 //! | `world`, `seed`, `trace` | time, randomness, the record |
 //!
-//! Not here: the kernel's side, such as real file systems and TLS (s3-tests/faults).
+//! Not here: the kernel's side, such as real file systems (s3-tests/faults).
 
 mod audit;
 mod batch;

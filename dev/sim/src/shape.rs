@@ -7,7 +7,8 @@
 //!   roles     metadata nodes 1 .., which are datanodes too, datanodes 11 .. and gateways 21 ..
 //! ```
 //!
-//! A cluster may get further OM groups, on machines with datanodes or on machines 31 .. of their own.
+//! A cluster may get secondary OM groups, on machines with datanodes or on machines 31 .. of their
+//! own.
 //!
 //! Not here: running them (`cluster`).
 

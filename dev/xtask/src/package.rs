@@ -1,5 +1,6 @@
 //! `cargo xtask package`: builds a portable binary and packs it as a tarball, a Debian package, a
-//! Python wheel and container images. All of them hold the same binary (design 0039).
+//! Python wheel and container images. All of them hold the same binary
+//! (docs/design/performance.md#packages).
 //!
 //! The fixed files are in `dev/package/`. The usual tool of each format packs it.
 //!

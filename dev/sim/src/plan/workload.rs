@@ -51,7 +51,7 @@ pub(crate) struct WorkloadPlan {
     pub(crate) has_revocations: bool,
     /// Whether clients rename an object and take snapshots.
     pub(crate) has_snapshots: bool,
-    /// Whether further OM groups are added only when the store has its first buckets and clients.
+    /// Whether secondary OM groups are added only when the store has its first buckets and clients.
     pub(crate) adds_groups_late: bool,
     /// The OM group of each of [`Self::buckets`].
     pub(crate) groups: [u8; 4],

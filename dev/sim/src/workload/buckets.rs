@@ -129,8 +129,8 @@ impl Client<'_> {
     }
 }
 
-/// Checks that the directory names exactly the buckets of the further groups, and that no bucket was
-/// renamed because two had one name.
+/// Checks that the directory names exactly the buckets of the secondary groups, and that no bucket
+/// was renamed because two had one name.
 pub(crate) async fn directory_is_right(run: Rc<Run>) -> Result<(), String> {
     let (mut listed, mut found) = (BTreeSet::new(), BTreeSet::new());
     for group in run.cluster.shape.om_groups() {

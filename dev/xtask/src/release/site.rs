@@ -59,17 +59,23 @@ fn link_of(line: &str) -> Option<(&str, &str)> {
     Some((title, rest.split_once(')')?.0))
 }
 
-/// Writes a page that lists a folder, and returns its lines of the navigation.
+/// Returns a folder's lines of the navigation. Writes an index page unless the folder has a README.
 fn folder_entry(source: &Path, title: &str, folder: &str) -> Result<String> {
-    let (mut entry, mut index) =
-        (format!("- [{title}]({folder}index.md)\n"), format!("# {title}\n\n"));
-    for page in pages_in(&source.join(folder))? {
+    let (readme, pages): (Vec<_>, Vec<_>) =
+        pages_in(&source.join(folder))?.into_iter().partition(|page| page == "README.md");
+    let first = readme.first().map_or("index.md", String::as_str);
+
+    let mut entry = format!("- [{title}]({folder}{first})\n");
+    let mut index = format!("# {title}\n\n");
+    for page in pages {
         let text = fs::read_to_string(source.join(folder).join(&page))?;
         let heading = text.lines().next().unwrap_or_default().trim_start_matches("# ");
         entry += &format!("  - [{heading}]({folder}{page})\n");
         index += &format!("* [{heading}]({page})\n");
     }
-    fs::write(source.join(folder).join("index.md"), index)?;
+    if readme.is_empty() {
+        fs::write(source.join(folder).join(first), index)?;
+    }
     Ok(entry)
 }
 

@@ -1,5 +1,5 @@
 //! `--iam`: imports the users, groups, policies and keys of a MinIO into the first account
-//! (docs/design/0037-moving-from-minio.md).
+//! (docs/design/minio.md#migration).
 //!
 //! ```text
 //!   export (the zip) --> users (what shall exist) --> this file (make it so)

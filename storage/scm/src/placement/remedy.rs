@@ -28,7 +28,11 @@ pub(crate) fn for_missing_datanodes(
     replication: Replication,
 ) -> Option<String> {
     // The disks of a new store are about to register, and writers can do without a code.
-    let is_new = matches!(cluster.formation, Some(Formation::AwaitsNodes(_)));
+    let is_new = match cluster.formation {
+        // OM can ask for a lease before the first phase is logged.
+        None => cluster.nodes.is_empty(),
+        Some(phase) => matches!(phase, Formation::AwaitsNodes(_)),
+    };
     if (is_new && !cluster.fleet.has_data()) || replication.code().is_some() {
         return None;
     }
@@ -104,5 +108,28 @@ fn node_names(
         0 => None,
         1..=NAMES_MAX => Some(listed),
         count => Some(format!("{listed} and {} more", count - NAMES_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store::MemoryStore;
+    use wire::ids::ClusterId;
+
+    use super::*;
+    use crate::config::ScmConfig;
+    use crate::nodes::Fleet;
+    use crate::schema::TABLES;
+
+    #[test]
+    fn a_new_store_waits_for_its_first_disk() {
+        let store = MemoryStore::new(TABLES);
+        let (rows, fleet) = (store.view(), Fleet::new(0));
+        let config = ScmConfig::new("unused".into(), ClusterId::default());
+        let mut cluster = ClusterView::load(&rows, &fleet, &config, 0, 0).unwrap();
+        assert_eq!(for_missing_datanodes(&cluster, Replication::One), None);
+
+        cluster.formation = Some(Formation::Ended(None));
+        assert!(for_missing_datanodes(&cluster, Replication::One).is_some());
     }
 }

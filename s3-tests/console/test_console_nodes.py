@@ -125,6 +125,9 @@ def test_warnings_and_settings_are_shown_without_secrets(browser, make_server):
     page.sees('admin.metrics_token "***"')
     assert "s3.address" in page.text() and token not in page.text()
     check_layout(page, "configuration")
+    page.open("advanced")
+    page.sees("All datanodes are online.")
+    check_layout(page, "advanced")
 
 
 def test_a_tenant_sees_its_name_and_none_of_these_pages(page, alt_root):

@@ -248,8 +248,10 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
 
         for key in stored:
             s3.delete_object(Bucket="box", Key=key)
+        # The blocks of long objects are released in the background.
+        promise = f"{50 * len(stored)} MiB of deleted data is freed automatically within"
+        wait_until(promise, lambda: any(promise in it["action"] for it in problems(server)))
         actions = [problem["action"] for problem in problems(server)]
-        assert any("is freed automatically within" in action for action in actions), actions
         assert not any("delete objects" in action for action in actions), "none is left"
         server.stop()
 

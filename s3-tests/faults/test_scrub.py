@@ -282,7 +282,7 @@ def test_status_while_datanodes_are_away(cluster):
 
     def is_named_but_not_lost():
         lost, unreachable, at_risk = named(cluster)
-        assert not lost and "delete" not in advice(cluster)
+        assert not lost and "delete-damaged" not in advice(cluster)
         return "hurt" in unreachable + at_risk
 
     wait_until("the name of the key", is_named_but_not_lost, DEADLINE_S)
@@ -291,7 +291,7 @@ def test_status_while_datanodes_are_away(cluster):
     for node in others:
         node.kill()
     wait_until("all keys", lambda: named(cluster) == ([], sorted(BODIES), []), DEADLINE_S)
-    assert "delete" not in advice(cluster)
+    assert "Do not delete" in advice(cluster) and "delete-damaged" not in advice(cluster)
 
     for node in [away, *others]:
         node.launch()

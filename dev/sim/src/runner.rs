@@ -89,7 +89,7 @@ pub(crate) async fn load_and_audit(run: &Rc<Run>, load: Duration) {
     }
     run.trace.line("serving".to_owned());
 
-    // Start the clients, the faults and the checks that go on all the time.
+    // Start the clients, the faults and the continuous checks.
     let mut tasks = workload::start_clients(run);
     let faults = spawn_local(faults::inject_faults(run.clone()));
     spawn_local(audit::watch_terms(run.clone()));
@@ -106,7 +106,7 @@ pub(crate) async fn load_and_audit(run: &Rc<Run>, load: Duration) {
         spawn_local(audit::watch_gently(run.clone()));
     }
 
-    // Faults under way heal by themselves, and clients finish their requests.
+    // Active faults end automatically, and clients finish their requests.
     sleep(load).await;
     run.is_load_over.set(true);
     run.trace.line("the load ends".to_owned());

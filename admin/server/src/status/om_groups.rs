@@ -7,7 +7,7 @@ use admin_api::{ClusterStatus, OmGroupStatus, Problem, ProblemCode};
 use crate::status::wording::{critical, warning};
 
 /// The number of keys from which a group should get no more buckets. It should stay below a
-/// billion, and the buckets that it has go on growing.
+/// billion, and its existing buckets continue to grow.
 const NEARLY_FULL_KEYS: u64 = 800_000_000;
 
 /// Returns the problems of groups that are down, not ready, or nearly full.

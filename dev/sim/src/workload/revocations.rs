@@ -59,7 +59,7 @@ pub(super) async fn client(run: Rc<Run>, bucket: &str) {
             }
         };
 
-        // Requests to a secondary OM group share their checks, so earlier ones must be under way.
+        // Requests to a secondary OM group share their checks, so earlier ones must be in flight.
         let overlapping = if run.cluster.shape.has_om_groups() { OVERLAPPING } else { 0 };
         let overlap = async |at| {
             sleep(Duration::from_millis(at)).await;

@@ -79,11 +79,13 @@ def test_a_long_body_needs_little_memory(server):
 def test_many_slow_uploads_get_long_blocks(server):
     length = 16 * MIB
     connections = [begin(server, f"/box/{number}", length) for number in range(200)]
-    # Each one sends at most 512 KiB a second.
+    # Each one sends at most 512 KiB a second, and they take turns. If all sent at the same instant,
+    # full blocks would queue for the disk in the budget for slow clients, and the length of the
+    # others would depend on the machine's speed.
     for _ in range(length // len(PIECE)):
         for connection in connections:
             connection.send(PIECE)
-        time.sleep(0.5)
+            time.sleep(0.5 / len(connections))
     for connection in connections:
         finish(connection)
 

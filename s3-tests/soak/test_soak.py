@@ -1,4 +1,4 @@
-"""A cluster works for an hour with most features at once, while one fault follows another.
+"""A cluster works for two hours with most features at once, while one fault follows another.
 
 `FERROZONE_SOAK_MINUTES` changes the duration. Each fault happens at least once.
 """
@@ -29,7 +29,7 @@ from harness.snapshots import Snapshots
 from harness.waiting import wait_until
 from soak.loads import CheckedLoad, Rclone, Restic, differences
 
-SECONDS = 60 * float(os.environ.get("FERROZONE_SOAK_MINUTES", 60))
+SECONDS = 60 * float(os.environ.get("FERROZONE_SOAK_MINUTES", 120))
 DEADLINE_S = 600
 # What a killed gateway has written stays until its session ends, after at most 12 minutes.
 SPACE_DEADLINE_S = 1000
@@ -61,12 +61,13 @@ class Cluster:
         for node in hosts:
             node.where["env"] |= SETTINGS
             node.line = node.line.replace("data", " ".join(DISKS))
-        self.nodes, self.first, self.spare = hosts[:3], hosts[0], hosts[3]
+        self.nodes, self.first, self.spares = hosts[:3], hosts[0], hosts[3:]
         token = self.first.start().token()
         for node in self.nodes[1:]:
             node.start(f"--join {token}")
         self.first.wait_for_voters(3)
         self.wait_until_safe()
+        self.clients = [client_of(node) for node in self.nodes]
 
     def wait_until_safe(self):
         is_safe = lambda: "Tolerates 1 node failure\n" in self.first.run("ferrozone status").stdout
@@ -127,7 +128,20 @@ class Cluster:
         wait_until("a scrub that finds all intact", is_intact, DEADLINE_S)
 
     def join(self):
-        self.nodes.append(self.spare.start(f"--join {self.first.token()}"))
+        self.nodes.append(self.spares.pop().start(f"--join {self.first.token()}"))
+
+    def replace_a_node(self):
+        """Replaces a working node that has data, metadata and clients."""
+        old, new = self.nodes[2], self.spares.pop().start(f"--join {self.first.token()}")
+
+        def is_replaced():
+            done = self.first.run(f"ferrozone node replace {old.ip} {new.ip} --wait-seconds 100")
+            assert done.returncode in (0, 6), (done.stdout, done.stderr)
+            return done.returncode == 0
+
+        wait_until("the replacement", is_replaced, DEADLINE_S)
+        assert old.processes[-1].wait(DEADLINE_S) == 78
+        self.nodes[2], self.clients[2] = new, client_of(new)
 
     def rotate_the_key(self):
         self.first("ferrozone cluster rotate-key")
@@ -169,17 +183,20 @@ class Usage:
                 self.samples.setdefault(self.folder(), []).append(self.sample())
 
     def check(self):
-        """Compares the last quarter of the last process's life with the second one."""
+        """Checks that usage grows by at most 5 % in the second half of the last process's life."""
         *_, samples = self.samples.values()
-        quarter = len(samples) // 4
-        for resident, _, kinds in samples[:: max(1, quarter // 2)]:
+        sixth = len(samples) // 6
+        for resident, _, kinds in samples[:: max(1, sixth // 2)]:
             print(f"{resident // MIB} MiB, descriptors: {dict(kinds.most_common())}")
 
-        for at, (what, slack) in enumerate([("bytes", 32 * MIB), ("descriptors", 32)]):
+        growing = []
+        for at, what in enumerate(["bytes", "descriptors"]):
             values = [sample[at] for sample in samples]
-            medians = [statistics.median(values[n * quarter :][:quarter]) for n in range(4)]
-            print(f"{what} in each quarter: {medians}")
-            assert medians[3] <= 1.25 * medians[1] + slack, f"its {what} do not level off"
+            medians = [statistics.median(values[n * sixth :][:sixth]) for n in range(6)]
+            print(f"{what} in each sixth: {medians}")
+            if max(medians[3:]) > 1.05 * medians[3]:
+                growing.append(what)
+        assert not growing, f"its {' and '.join(growing)} do not level off"
 
     def check_at_rest(self):
         """Waits until the emptied node has no more descriptors than in the first quarter."""
@@ -288,7 +305,7 @@ def check_that_space_returns(cluster, s3):
 def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
     cluster, remote = Cluster(hosts), make_server().start()
     make_buckets(cluster, remote)
-    root, clients = Caller(cluster.first), [client_of(node) for node in cluster.nodes]
+    root, clients = Caller(cluster.first), cluster.clients
     checked = [CheckedLoad(bucket, clients) for bucket in ("plain", "encrypted", "versioned")]
     programs, usage = make_programs(cluster.first, tmp_path), Usage(cluster.first)
 
@@ -296,7 +313,8 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
     start, ended = time.monotonic(), threading.Event()
 
     def faults():
-        yield from [cluster.restart_one_by_one, *repeated, cluster.join, cluster.rotate_the_key]
+        yield from [cluster.restart_one_by_one, *repeated]
+        yield from [cluster.join, cluster.replace_a_node, cluster.rotate_the_key]
         while time.monotonic() < start + SECONDS:
             yield random.choice(repeated)
 
@@ -304,7 +322,8 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
         stack.callback(ended.set)
         running = [pool.submit(it.run, ended) for it in (*checked, *programs, usage)]
         for number, fault in enumerate(faults()):
-            print(f"{time.monotonic() - start:5.0f} s: {fault.__name__}", flush=True)
+            elapsed, files = time.monotonic() - start, len(cluster.containers())
+            print(f"{elapsed:5.0f} s, {files} container files: {fault.__name__}", flush=True)
             patiently(put, root.s3, "expiring", f"key{number}", os.urandom(100_000))
             for load in checked if number < KEEPING_ROUNDS else []:
                 patiently(load.keep, root.s3, f"kept{number}")
@@ -326,7 +345,7 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
     wait_until("the replication", is_replicated, DEADLINE_S, 2)
     wait_until("the expiry", lambda: not keys_of(root.s3, "expiring"), DEADLINE_S, 2)
     assert any(it["replication"].startswith("rs-") for it in cluster.listed()), "nothing is coded"
-    damaged = sum(node.log().count("stored block is damaged") for node in cluster.nodes)
+    damaged = sum(node.log().count("stored block is damaged") for node in hosts)
     print(f"{damaged} blocks were found damaged")
     assert damaged, "the rot has hit no live block"
     cluster.scrub()
@@ -336,4 +355,4 @@ def test_nothing_is_lost_or_wrong_or_leaked(hosts, make_server, tmp_path):
     finally:
         check_that_space_returns(cluster, root.s3)
     usage.check_at_rest()
-    assert not [node.ip for node in cluster.nodes if "panicked" in node.log()]
+    assert not [node.ip for node in hosts if "panicked" in node.log()]

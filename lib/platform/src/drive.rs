@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use rustix::fs::makedev;
 use wire::storage::domain::Drive;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::machine::Machine;
 use crate::system::{device_entry, device_numbers, kernel_text};
@@ -17,18 +18,50 @@ use crate::system::{device_entry, device_numbers, kernel_text};
 /// Maximum number of devices that are followed, each lying on the next.
 const DEPTH_MAX: u32 = 16;
 
+/// An entry of the kernel's mount table.
+struct Mount {
+    point: String,
+    /// What is mounted: a device such as `/dev/sda1`, or a ZFS dataset such as `tank/data`.
+    source: String,
+    file_system: String,
+}
+
+impl Mount {
+    /// Finds the mount that holds a canonical path. `table` has the format of `/proc/self/mounts`.
+    fn find(table: &str, path: &Path) -> Option<Self> {
+        let parse = |line: &str| {
+            let mut fields = line.split(' ').map(|field| field.replace(r"\040", " "));
+            let (source, point, file_system) = (fields.next()?, fields.next()?, fields.next()?);
+            path.starts_with(&point).then_some(Self { point, source, file_system })
+        };
+        table.lines().filter_map(parse).max_by_key(|mount| mount.point.len())
+    }
+
+    /// Returns a number that identifies the pool, if this is a ZFS dataset. Each dataset has its
+    /// own device number, although all datasets of a pool are stored on the same drives.
+    fn zfs_pool(&self) -> Option<u64> {
+        let pool = self.source.split('/').next()?;
+        (self.file_system == "zfs").then(|| xxh3_64(pool.as_bytes()))
+    }
+}
+
 /// Describes the hardware that holds a directory. It blocks.
 pub fn describe(dir: &Path) -> Drive {
     if Machine::current().hardware().is_some() {
         return Drive::default();
     }
-    let mount_point = mount_of(dir).map(|(point, _)| point).unwrap_or_default();
+    let mount_point = mount_of(dir).map(|mount| mount.point).unwrap_or_default();
     Drive { mount_point, ..describe_entries(&entries_of(dir).unwrap_or_default()) }
 }
 
-/// Returns the number of the first drive below a path, or else that of its file system.
+/// Returns the number of the first drive below a path, or else that of its ZFS pool or its file
+/// system.
 #[allow(clippy::unnecessary_cast, reason = "systems differ in the type of a device")]
 pub(crate) fn number(path: &Path) -> io::Result<u64> {
+    if let Some(pool) = mount_of(path).and_then(|mount| mount.zfs_pool()) {
+        return Ok(pool);
+    }
+
     let of_entry = |entry: &PathBuf| {
         let number = text(entry, "dev")?;
         let (major, minor) = number.split_once(':')?;
@@ -42,7 +75,7 @@ fn entries_of(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let mut device = path.metadata()?.dev();
     // Btrfs and FUSE have a number of their own, but their mounts name a device.
     if device_numbers(device).0 == 0 {
-        let source = mount_of(path).map(|(_, source)| source).filter(|it| it.starts_with("/dev/"));
+        let source = mount_of(path).map(|mount| mount.source).filter(|it| it.starts_with("/dev/"));
         device = source.and_then(|it| fs::metadata(it).ok()).map_or(device, |it| it.rdev());
     }
     Ok(device_entry(device).map(|entry| lowest(&entry, DEPTH_MAX)).unwrap_or_default())
@@ -76,15 +109,10 @@ fn describe_entries(entries: &BTreeSet<PathBuf>) -> Drive {
     }
 }
 
-/// Returns the mount point and the source of the file system that holds a path.
-fn mount_of(path: &Path) -> Option<(String, String)> {
-    let (real, mounts) = (path.canonicalize().ok()?, kernel_text("/proc/self/mounts")?);
-    let parse = |line: &str| {
-        let mut fields = line.split(' ').map(|field| field.replace(r"\040", " "));
-        let (source, point) = (fields.next()?, fields.next()?);
-        real.starts_with(&point).then_some((point, source))
-    };
-    mounts.lines().filter_map(parse).max_by_key(|(point, _)| point.len())
+/// Returns the mount of the file system that holds a path.
+fn mount_of(path: &Path) -> Option<Mount> {
+    let (real, table) = (path.canonicalize().ok()?, kernel_text("/proc/self/mounts")?);
+    Mount::find(&table, &real)
 }
 
 fn text(entry: &Path, name: &str) -> Option<String> {
@@ -99,6 +127,24 @@ fn printable(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn datasets_of_one_zfs_pool_count_as_one_drive() {
+        let table = "/dev/sda1 / ext4 rw 0 0\n\
+                     tank /tank zfs rw 0 0\n\
+                     tank/a /tank/a zfs rw 0 0\n\
+                     tank/b/c /mnt/disk\\0402 zfs rw 0 0\n\
+                     tank2/a /mnt/other zfs rw 0 0\n\
+                     /dev/sdb1 /tank/xfs xfs rw 0 0\n";
+        let pool = |path: &str| Mount::find(table, Path::new(path)).unwrap().zfs_pool();
+
+        let tank = pool("/tank/data").unwrap();
+        assert_eq!(pool("/tank/a/data"), Some(tank));
+        assert_eq!(pool("/mnt/disk 2"), Some(tank));
+        assert_ne!(pool("/mnt/other").unwrap(), tank);
+        assert_eq!(pool("/tank/xfs/data"), None);
+        assert_eq!(pool("/srv"), None);
+    }
 
     #[test]
     fn volumes_lead_to_the_drives_below_them() {

@@ -697,6 +697,23 @@ def test_a_server_is_not_mirrored_onto_itself(command, server, s3, bucket):
     assert keys_of(s3, bucket) == ["a/k", "b/k"]
 
 
+def test_a_server_is_recognized_behind_another_address(command, server, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="a/k")
+
+    with proxy(server, lambda _, body: body) as alias:
+
+        def onto_itself(*words):
+            return subprocess.run(
+                **command("--source-endpoint", alias, *words), capture_output=True, text=True
+            )
+
+        for target in (f"s3://{bucket}", f"s3://{bucket}/copy"):
+            done = onto_itself(f"s3://{bucket}", target)
+            assert done.returncode == 2 and "the same store" in done.stderr, done
+        assert onto_itself(f"s3://{bucket}/a", f"s3://{bucket}/b").returncode == 0
+    assert keys_of(s3, bucket) == ["a/k", "b/k"]
+
+
 def test_versioning_is_not_suspended_for_others(mirror, source, s3, bucket):
     name = fresh_name()
     source.create_bucket(Bucket=name)

@@ -36,6 +36,7 @@ use std::str::FromStr;
 
 use anyhow::Context;
 use clap::Args;
+use mirror::remote::RemoteBucket;
 use s3_client::S3Client;
 
 use self::bucket::MirrorRun;
@@ -48,7 +49,7 @@ use self::options::{MirrorOptions, MirrorTarget};
 pub(crate) use self::read_back::{ImportVerification, verify_minio_import};
 use self::report::{MirrorReport, ReportFormat};
 use self::run::import_users;
-use self::source::{MirrorSource, SourceArgs};
+use self::source::{MirrorSource, SourceArgs, ferrozone_created};
 use super::steps;
 use super::transfer::TransferOptions;
 use crate::address::S3Address;
@@ -169,9 +170,9 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
             let locations =
                 locations(source, scope, args.target.as_ref(), args.server.json).await?;
             if let Some(server) = &server
-                && locations.iter().any(|(from, to)| overlaps(from, to))
+                && let Some((from, _)) = locations.iter().find(|(from, to)| overlaps(from, to))
             {
-                require_two_servers(&server.client, target.s3)?;
+                require_two_servers(&server.client, target.s3, &from.bucket).await?;
             }
 
             let (is_from_minio, provided_key) = (export.is_some(), RefCell::default());
@@ -218,14 +219,31 @@ fn overlaps(from: &S3Address, to: &S3Address) -> bool {
 }
 
 /// Fails if both clients call the same server, where a key would equal itself or copies would be
-/// copied again.
-fn require_two_servers(source: &S3Client, target: &S3Client) -> anyhow::Result<()> {
-    let [source, target] = [source, target].map(|client| client.endpoint().to_string());
-    if is_same_port(&source, &target) || is_same_port(&target, &source) {
+/// copied again. `bucket` is a bucket that is both a source and a target.
+async fn require_two_servers(
+    source: &S3Client,
+    target: &S3Client,
+    bucket: &str,
+) -> anyhow::Result<()> {
+    let [from, to] = [source, target].map(|client| client.endpoint().to_string());
+    let advice = "specify the target with --endpoint or --data-dir, or unset AWS_ENDPOINT_URL";
+    if is_same_port(&from, &to) || is_same_port(&to, &from) {
         return Err(usage(format!(
-            "the source {source} and the target {target} are the same server, and one location \
-             contains the other: specify the target with --endpoint or --data-dir, or unset \
-             AWS_ENDPOINT_URL"
+            "the source {from} and the target {to} are the same server, and one location contains \
+             the other: {advice}"
+        )));
+    }
+
+    // Different URLs can lead to one store: through a DNS alias, a proxy or another node. Ferrozone
+    // reports a bucket's creation time in milliseconds, which identifies the bucket.
+    let created = ferrozone_created(RemoteBucket { client: target, name: bucket }).await;
+    if created.is_some()
+        && created == ferrozone_created(RemoteBucket { client: source, name: bucket }).await
+    {
+        return Err(usage(format!(
+            "the source {from} and the target {to} appear to be the same store, because \
+             s3://{bucket} has the same creation time on both: {advice}. If one was started from a \
+             copy of the other's disks, mirror to a bucket with another name"
         )));
     }
     Ok(())

@@ -184,6 +184,33 @@ def test_members_have_the_policies_of_their_group(root):
     assert user.reads(bucket) == DENIED
 
 
+def denial_of(call, **arguments):
+    """Makes a call that must be denied, and returns the message."""
+    error = error_of(call, **arguments)["Error"]
+    assert error["Code"] == "AccessDenied", error
+    return error["Message"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_denial_does_not_reveal_that_an_entity_exists(root, kind):
+    get, name = getattr(root.new_user().iam, f"get_{kind}"), fresh_name()
+    entity = {f"{kind.title()}Name": name}
+    missing = denial_of(get, **entity)
+    assert missing.endswith(f"on resource: {kind} {name}")
+
+    create(root, kind, name.upper(), Path="/secret/")
+    assert denial_of(get, **entity) == missing
+
+
+def test_a_denial_does_not_reveal_the_owner_of_an_access_key(root):
+    get, owner = root.new_user().iam.get_access_key_last_used, root.new_user()
+    existing = denial_of(get, AccessKeyId=owner.access_key)
+    assert existing.endswith(f"on resource: access key {owner.access_key}")
+
+    root.iam.delete_access_key(UserName=owner.name, AccessKeyId=owner.access_key)
+    assert denial_of(get, AccessKeyId=owner.access_key) == existing
+
+
 def test_a_user_cannot_be_renamed_to_another(root):
     first, second = root.new_user(), root.new_user()
     taken = second.name.upper()

@@ -38,6 +38,8 @@ pub(super) struct CallTarget<'a> {
     /// The action without its service.
     pub(super) action: &'a str,
     pub(super) resource: &'a str,
+    /// How a denial names the resource to the caller. It must reveal nothing that is stored.
+    pub(super) shown_resource: &'a str,
     pub(super) values: &'a [(String, Vec<String>)],
 }
 
@@ -154,7 +156,7 @@ impl<'a> IdentityCall<'a> {
         }
 
         // The caller learns what was denied, as on AWS. Only operators learn by which rule.
-        let resource = clip(target.resource);
+        let resource = clip(target.shown_resource);
         let message = match &signer {
             Some(signer) => format!(
                 "User: {} is not authorized to perform: {action} on resource: {resource}",

@@ -8,7 +8,8 @@
 //! Invariants:
 //! * Authorization uses the entity's stored ARN. Names are case-insensitive, so the spelling in the
 //!   request could otherwise bypass a policy.
-//! * A caller gets NoSuchEntity only after it was authorized.
+//! * A caller gets NoSuchEntity only after it was authorized. Until then, a denial does not reveal
+//!   whether the entity exists, or its path.
 //! * A caller can access only its own account.
 
 use std::sync::Arc;
@@ -90,6 +91,32 @@ impl IamCall<'_> {
 
     /// Checks that the caller may perform `action` on the entity with this ARN.
     fn authorize(&self, action: &str, arn: &str, entity: Option<&Entity>) -> Result<(), S3Error> {
+        self.authorize_showing(action, arn, arn, entity)
+    }
+
+    /// Like [`Self::authorize`], for an ARN that the caller did not send. A denial names the
+    /// resource as the request did, such as `user alice`, because the ARN would reveal the entity's
+    /// path, or the owner of an access key.
+    fn authorize_lookup(
+        &self,
+        name: &str,
+        arn: &str,
+        entity: Option<&Entity>,
+    ) -> Result<(), S3Error> {
+        let shown = match self.verb {
+            Verb::GetKeyUse => format!("access key {}", self.call.form.name("AccessKeyId")?),
+            _ => format!("{} {name}", self.kind.name()),
+        };
+        self.authorize_showing(self.call.action, arn, &shown, entity)
+    }
+
+    fn authorize_showing(
+        &self,
+        action: &str,
+        arn: &str,
+        shown_resource: &str,
+        entity: Option<&Entity>,
+    ) -> Result<(), S3Error> {
         let form = self.call.form;
         let mut values = ConditionValues::new();
         let mut add = |key: String, value: &str| values.push((key, vec![value.to_owned()]));
@@ -113,7 +140,7 @@ impl IamCall<'_> {
         };
         values.push(("aws:TagKeys".to_owned(), tag_keys));
 
-        self.call.authorize(CallTarget { action, resource: arn, values: &values })
+        self.call.authorize(CallTarget { action, resource: arn, shown_resource, values: &values })
     }
 
     async fn find(&self, kind: EntityKind, name: &str) -> Outcome<Option<Entity>> {
@@ -350,7 +377,7 @@ impl IamCall<'_> {
             }
         };
         let arn = entity.as_ref().map_or(missing_arn, Entity::arn);
-        self.authorize(self.call.action, &arn, entity.as_ref())?;
+        self.authorize_lookup(&name, &arn, entity.as_ref())?;
         let entity = entity.ok_or_else(|| no_such(kind.name(), &name))?;
 
         match self.verb {
@@ -407,7 +434,7 @@ impl IamCall<'_> {
     /// Performs an operation on the account's root. No policy can allow that to others.
     async fn on_root(&self) -> Outcome {
         if self.signer.identity.iam().is_some() {
-            self.authorize(self.call.action, &EntityKind::User.arn(self.account(), "/", ""), None)?;
+            self.authorize_lookup("", &EntityKind::User.arn(self.account(), "/", ""), None)?;
             return Err(no_such("access key", self.call.form.name("AccessKeyId")?).into());
         }
         self.call.log_resource(&self.signer.identity.arn());

@@ -276,7 +276,12 @@ impl<'a> RoleSession<'a> {
         let parse =
             move || Ok(Policy::parse_trust(&document.text).ok().map(|it| it.bound_to(&bindings)));
         let trust = parse_for(call.context, &self.payer(call), parse).await?;
-        let target = CallTarget { action: call.action, resource: self.arn, values: &values };
+        let target = CallTarget {
+            action: call.action,
+            resource: self.arn,
+            shown_resource: self.arn,
+            values: &values,
+        };
         call.authorize_assumption(target, provider, trust.as_ref(), self.account)?;
         if tags.all().next().is_some() {
             let target = CallTarget { action: "TagSession", ..target };

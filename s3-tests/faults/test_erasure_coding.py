@@ -635,5 +635,6 @@ def test_the_ratio_is_measured(make_disk_server):
     ratio = row["raw_bytes"] / row["data_bytes"]
     assert abs(ratio - stored_bytes(server) / sum(sizes)) < 0.03, row
     assert stored_bytes(server) / sum(sizes) < 1.57
-    assert f" {ratio:.2f} " in admin(server, "coding", "status")
+    table = admin(server, "coding", "status")
+    assert f" {ratio:.2f} " in table and "DISK FAULT TOLERANCE  NODE FAULT TOLERANCE" in table
     assert f"the measured {ratio:.2f} bytes for each byte" in server.status()["summary"]

@@ -145,13 +145,13 @@ fn text(info: &CodingInfo) -> String {
         ]
     });
     let header = [
-        "stored as",
+        "redundancy",
         ">containers",
         ">data",
         ">raw",
         ">ratio",
-        ">disks may fail",
-        ">nodes may fail",
+        ">disk fault tolerance",
+        ">node fault tolerance",
     ];
     format!("{}\n{}", fields(&lines), table(&header, rows))
 }

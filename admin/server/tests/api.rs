@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rpc::service::{CallError, GatewayService, OmService, ScmService};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -59,6 +59,8 @@ struct FakeServices {
     rejection: Mutex<Option<Rejection>>,
     gateways: Mutex<Vec<HostPort>>,
     is_group_1_founded: Mutex<bool>,
+    /// Replaces root's secret just before the API checks whether that secret is exposed.
+    next_root_secret: Mutex<Option<om::Secret>>,
 }
 
 /// The dead node that owns the datanode d1.
@@ -591,6 +593,7 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
         region: "us-east-1".into(),
         throttle: Arc::default(),
     };
+    let issuer = FakeIssuer { fake: fake.clone(), root_key: root.key.clone() };
 
     let owner = UserId("root".into());
     let om = rpc::router::OmRouter::new(fake.clone(), None);
@@ -600,7 +603,7 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     context.set_nodes(Box::new(move |_| node.clone()));
     let address = "a:9002".parse().unwrap();
     context.set_token_issuer(admin::TokenIssuer { key: key.clone(), address });
-    context.set_key_issuer(Box::new(FakeIssuer));
+    context.set_key_issuer(Box::new(issuer));
     context.set_test_event_sender(|_| Box::pin(async { Ok(()) }));
     if let Some(gateways) = gateways(fake.clone()) {
         context.set_gateways(gateways);
@@ -608,7 +611,10 @@ fn api_with(gateways: impl Fn(Arc<FakeServices>) -> Option<Gateways>) -> TestApi
     TestApi { fake, key, challenge: context.challenge().to_owned(), router: api_router(context) }
 }
 
-struct FakeIssuer;
+struct FakeIssuer {
+    fake: Arc<FakeServices>,
+    root_key: Arc<RwLock<om::RootKey>>,
+}
 
 impl admin::KeyIssuer for FakeIssuer {
     fn fingerprint(&self) -> Option<wire::cluster::join::Fingerprint> {
@@ -629,6 +635,9 @@ impl admin::KeyIssuer for FakeIssuer {
     }
 
     fn is_root_exposed(&self) -> bool {
+        if let Some(secret) = self.fake.next_root_secret.lock().take() {
+            self.root_key.write().secret_key = secret;
+        }
         false
     }
 }
@@ -1481,6 +1490,18 @@ fn signed_by(
         .header("authorization", text)
         .body(Body::from(body.to_owned()))
         .unwrap()
+}
+
+#[tokio::test]
+async fn exposed_root_secret_gets_no_join_token_while_it_is_replaced() {
+    let api = api();
+    let (path, body) = ("/api/v1/join-tokens", r#"{"valid_s":9}"#);
+    let query = format!("challenge={}", api.challenge);
+    let by_root = |secret: &str| signed_by("ROOTKEY", secret, path, &query, body, clock::now_ms());
+
+    *api.fake.next_root_secret.lock() = Some(om::Secret("a new secret".into()));
+    assert_eq!(api.send(by_root(SECRET)).await.0, StatusCode::UNAUTHORIZED);
+    assert_eq!(api.send(by_root("a new secret")).await.0, StatusCode::OK);
 }
 
 #[tokio::test]

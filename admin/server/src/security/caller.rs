@@ -9,7 +9,9 @@ use auth::{
 };
 
 use crate::error::{ApiError, ApiResult};
-use crate::security::key_issuer::KeyIssuer;
+
+/// The endpoints that hand out or replace the cluster key.
+pub(crate) const KEY_ENDPOINTS: [&str; 2] = ["CreateJoinToken", "RotateClusterKey"];
 
 tokio::task_local! {
     /// The caller's name, for the log.
@@ -45,18 +47,17 @@ impl AdminCaller {
         }
     }
 
-    /// Checks that it may call the endpoint with this name.
+    /// Checks that it may call the endpoint with this name. `is_root_exposed` says whether root's
+    /// secret was older than the cluster key before the signature was verified.
     pub(crate) fn authorize(
         &self,
-        key_issuer: Option<&dyn KeyIssuer>,
+        is_root_exposed: bool,
         endpoint: &str,
         conditions: RequestProperties<'_>,
     ) -> ApiResult<()> {
         // Otherwise an attacker with root's old secret from a stolen disk could get the new cluster
         // key.
-        if matches!((self, endpoint), (Self::Root, "CreateJoinToken" | "RotateClusterKey"))
-            && key_issuer.is_some_and(|issuer| issuer.is_root_exposed())
-        {
+        if matches!(self, Self::Root) && KEY_ENDPOINTS.contains(&endpoint) && is_root_exposed {
             return Err(ApiError::Denied(
                 "root's secret is older than the cluster key, so it can neither create join \
                  tokens nor rotate that key. Run this on a node, or restart one with new \
@@ -69,7 +70,7 @@ impl AdminCaller {
 
         // A join token gives access to the cluster key, and would outlive its creator's
         // permissions.
-        if ["CreateJoinToken", "RotateClusterKey"].contains(&endpoint) {
+        if KEY_ENDPOINTS.contains(&endpoint) {
             return Err(ApiError::Denied(
                 "creating join tokens and rotating the cluster key require root's own key or the \
                  cluster key"

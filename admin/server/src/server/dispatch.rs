@@ -29,7 +29,7 @@ use wire::clock;
 use crate::context::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
-use crate::security::caller::{ACTOR, AdminCaller, VERIFIED_UNDER};
+use crate::security::caller::{ACTOR, AdminCaller, KEY_ENDPOINTS, VERIFIED_UNDER};
 use crate::server::operation::Operation;
 
 /// Maximum size of a call's body in bytes.
@@ -140,16 +140,19 @@ async fn authenticate(
         region: context.verifier.region(),
         ..RequestProperties::default()
     };
+
+    // Check this before the signature. Otherwise a call that was verified with the exposed secret
+    // would be allowed if the secret is replaced in between.
+    let is_root_exposed = KEY_ENDPOINTS.contains(&endpoint)
+        && context.key_issuer.get().is_some_and(|issuer| issuer.is_root_exposed());
     let authorize = |caller: &AdminCaller| {
-        caller
-            .authorize(context.key_issuer.get().map(Box::as_ref), endpoint, conditions)
-            .inspect_err(|_| {
-                if is_logged(&head, endpoint) {
-                    let (by, address) =
-                        (caller.name(), conditions.address.map(tracing::field::display));
-                    tracing::info!(by, operation = endpoint, address, "denied an admin request");
-                }
-            })
+        caller.authorize(is_root_exposed, endpoint, conditions).inspect_err(|_| {
+            if is_logged(&head, endpoint) {
+                let (by, address) =
+                    (caller.name(), conditions.address.map(tracing::field::display));
+                tracing::info!(by, operation = endpoint, address, "denied an admin request");
+            }
+        })
     };
     let accounts = (&**context.om.first(), &context.root_user);
     let (signature, caller) =

@@ -220,6 +220,12 @@ where
         match frame {
             Ok(Ok(Some(frame))) => {
                 let Acknowledgement { frames, refusal } = decode_message(&checker.check(frame)?)?;
+                // The peer could otherwise acknowledge future frames, and keep receiving packets
+                // after a key rotation has locked it out.
+                if frames > sent.load(Ordering::Relaxed) {
+                    let message = format!("{peer} has acknowledged frames that were not sent");
+                    return Err(Failure::new(Status::Denied, message));
+                }
                 (acknowledged, silence, idleness) = (frames, Duration::ZERO, Duration::ZERO);
                 on_acknowledged(refusal);
             }
@@ -470,5 +476,18 @@ mod tests {
         let watch =
             watch_acknowledgements((&peer, STALL_TIMEOUT), frames, checker, &sent, |_| count += 1);
         assert_eq!((watch.await, count), (Err(silent(&peer)), 20));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_acknowledgement_of_future_frames_ends_a_stream() {
+        let (peer, mut out) = (HostPort::new("m2:1").unwrap(), BytesMut::new());
+        let early = Acknowledgement { frames: 2, refusal: None };
+        signer(1, ACKNOWLEDGEMENT, "a").put(&mut out, &early.encode());
+        let body = stream::iter([Ok::<_, Infallible>(out.freeze())]).chain(stream::pending());
+
+        let (frames, checker) = (FrameReader::new(body), signer(1, ACKNOWLEDGEMENT, "a"));
+        let sent = AtomicU64::new(1);
+        let watch = watch_acknowledgements((&peer, STALL_TIMEOUT), frames, checker, &sent, drop);
+        assert_eq!(watch.await.unwrap_err().status, Status::Denied);
     }
 }

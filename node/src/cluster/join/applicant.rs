@@ -59,7 +59,16 @@ impl WaitingPort {
         let (tls, nonce) =
             (Tls::of_cluster(&record.certificates(None), true)?, wire::random::u64().max(1));
         tls.admit_anonymous_clients(Box::new(move |stream| {
-            answer(stream, nonce, move |_| secret, |_| async { Decision::Empty }).map(drop).boxed()
+            // A wrong DNS record or an attacker can route a peer's address back to this node. It
+            // must not found a cluster because of its own reply.
+            let decide = move |application: Application| {
+                std::future::ready(if application.nonce == nonce {
+                    Decision::Deferred("that address points to this node itself".to_owned())
+                } else {
+                    Decision::Empty
+                })
+            };
+            answer(stream, nonce, move |_| secret, decide).map(drop).boxed()
         }));
 
         let listener = bind("--advertise", internal_address(config, &address)).await?;
@@ -321,5 +330,32 @@ impl Applicant<'_> {
             // This reply is unauthenticated, so it must not end the attempts.
             _ => bail!("its secret differs from this node's"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_node_does_not_count_itself_as_an_empty_peer() {
+        let (config, secret) = (Config::default(), [7; 32]);
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        let address = HostPort::from(bind("", any_port).await.unwrap().local_addr().unwrap());
+        let mut applicant = Applicant {
+            config: &config,
+            id: NodeId::random(),
+            pin: CertificatePin::Any,
+            claim: None,
+            secret,
+            port: Some(WaitingPort::open(&config, address.clone(), Some(secret)).await.unwrap()),
+            record: None,
+            cluster: None,
+        };
+        assert!(matches!(applicant.ask(&address).await.unwrap(), Decision::Deferred(_)));
+
+        // Any other node has a different nonce.
+        applicant.port.as_mut().unwrap().nonce ^= 1;
+        assert!(matches!(applicant.ask(&address).await.unwrap(), Decision::Empty));
     }
 }

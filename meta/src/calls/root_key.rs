@@ -164,8 +164,15 @@ fn merge(
     purpose: RootKeyPurpose,
     now_ms: u64,
 ) -> RootKey {
+    // An attacker who once had the cluster key could otherwise leave a history so large that no
+    // later change of the credentials fits in a command.
+    let digest_length = given.digest().len();
+    let recent = &given.former[given.former.len().saturating_sub(FORMER_MAX)..];
+    let history = recent.iter().filter(|digest| digest.len() == digest_length).cloned();
+
     let Some(StoredKey { key: stored, is_legacy_backup }) = stored else {
-        return RootKey { generation: given.generation.max(now_ms), ..given.clone() };
+        let generation = given.generation.max(now_ms);
+        return RootKey { generation, former: history.collect(), ..given.clone() };
     };
 
     let is_same =
@@ -191,7 +198,8 @@ fn merge(
         && given.generation == 0
         && !given.supersedes(stored)
     {
-        return RootKey { generation: PROVISIONAL_GENERATION, ..given.clone() };
+        let generation = PROVISIONAL_GENERATION;
+        return RootKey { generation, former: history.collect(), ..given.clone() };
     }
 
     let kept = if stored.generation == 0 { UPGRADED_GENERATION } else { stored.generation };
@@ -205,7 +213,7 @@ fn merge(
 
     // The node may remember changes that a recovery has lost.
     let mut former = stored.former.clone();
-    for digest in given.former.iter().cloned().chain(replaces.then(|| stored.digest())) {
+    for digest in history.chain(replaces.then(|| stored.digest())) {
         if !former.contains(&digest) {
             former.push(digest);
         }
@@ -302,5 +310,13 @@ mod tests {
         let last = (1..200).fold(password("0"), change);
         assert_eq!((last.generation, last.former.len()), (199, FORMER_MAX));
         assert!(last.supersedes(&password("198")));
+    }
+
+    #[test]
+    fn the_history_accepts_only_digests() {
+        let [.., third] = history();
+        let hostile = RootKey { former: vec!["x".repeat(1000)], ..third.clone() };
+        assert_eq!(after(&third, &hostile, Copy, 400), third);
+        assert!(merge(None, &hostile, Copy, 400).former.is_empty());
     }
 }

@@ -403,6 +403,11 @@ def test_a_login_survives_the_loss_of_its_node(hosts):
     assert laptop("ferrozone cat s3://box/a") == "hello\n"
     laptop.sees("ferrozone status", f"{first.ip} is down")
 
+    # With another fingerprint, the remembered addresses appear to belong to another cluster.
+    profile = laptop.home / f".config/ferrozone/profiles/{first.ip}.json"
+    profile.write_text(json.dumps(json.loads(profile.read_text()) | {"fingerprint": "0" * 64}))
+    assert "using" not in laptop("ferrozone cat s3://box/a", 6)
+
 
 @pytest.mark.slow
 def test_doctor_does_not_call_a_removed_node(hosts):

@@ -3,23 +3,32 @@
 //! A profile remembers the URLs of the cluster's nodes. If its own URL accepts no connection, the
 //! command uses another node. The choice is made before the first request, so nothing is sent twice.
 //!
-//! Invariant: another node is used only with the same schemes, and a loopback address only in place
-//! of another. So a login through a TLS proxy or an SSH tunnel never falls back to plain HTTP on the
-//! network.
+//! Invariants:
+//! * Another node is used only with the same schemes, and a loopback address only in place of
+//!   another. So a login through a TLS proxy or an SSH tunnel never falls back to plain HTTP on the
+//!   network.
+//! * A remembered address may belong to another machine by now. If S3 uses plain HTTP, the node is
+//!   therefore used only if its admin port has a certificate that the profile trusts. This does not
+//!   stop an attacker who can relay that connection to a real node; only TLS for S3 does.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use http_client::Endpoint;
+use tokio_rustls::rustls::ClientConnection;
+use tokio_rustls::rustls::pki_types::ServerName;
 use wire::cluster::node::{NodeInfo, NodeState};
 use wire::storage::domain::NodeUrls;
 
+use super::Server;
 use super::files::is_this_machine;
 use super::profile::Profile;
 use crate::output::note;
 
 /// How long a node gets to accept a connection, including the lookup of its name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long another node gets to accept connections and complete a TLS handshake.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of nodes that a profile remembers.
 const NODES_MAX: usize = 16;
 
@@ -49,36 +58,77 @@ impl Profile {
         std::mem::replace(&mut self.nodes, unique) != self.nodes
     }
 
-    /// Returns the profile with the URLs of another node, if its own is unreachable and that one is not.
+    /// Returns the profile with the URLs of another node, if its own is unreachable and that one is
+    /// usable.
     pub(super) fn with_reachable_node(self) -> Self {
-        let Some(own) = self.endpoint.as_deref() else { return self };
-        let others = Vec::from_iter(self.nodes.iter().filter(|node| node.s3 != own));
-        if others.is_empty() || first_reachable([own]).is_some() {
+        let Some(own) = self.endpoint.clone() else { return self };
+        let with_urls = |NodeUrls { s3, admin }: NodeUrls| Self {
+            endpoint: Some(s3),
+            admin: Some(admin),
+            ..self.clone()
+        };
+        let others = self.nodes.iter().filter(|node| node.s3 != own).cloned();
+        let others = Vec::from_iter(others.map(with_urls));
+        if others.is_empty()
+            || first_passing(vec![self.clone()], Self::is_reachable, CONNECT_TIMEOUT).is_some()
+        {
             return self;
         }
-        let Some(at) = first_reachable(others.iter().map(|node| node.s3.as_str())) else {
+        let Some(other) = first_passing(others, Self::is_usable, VERIFY_TIMEOUT) else {
             return self;
         };
 
-        let NodeUrls { s3, admin } = others[at].clone();
-        note(&format!("{own} is unreachable, using {s3}"));
-        Self { endpoint: Some(s3), admin: Some(admin), ..self }
+        let url = other.endpoint.as_deref().unwrap_or_default();
+        note(&format!("{own} is unreachable, using {url}"));
+        other
+    }
+
+    fn s3_endpoint(&self) -> Option<Endpoint> {
+        self.endpoint.as_deref()?.parse().ok()
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.s3_endpoint().as_ref().and_then(connect).is_some()
+    }
+
+    /// Returns whether the node is reachable and can be authenticated. With HTTPS, each connection
+    /// to S3 verifies it.
+    fn is_usable(&self) -> bool {
+        let is_https = self.s3_endpoint().is_some_and(|s3| s3.is_https());
+        self.is_reachable() && (is_https || self.verify_admin_port().is_some())
+    }
+
+    /// Completes a TLS handshake with the admin port, and sends no request.
+    fn verify_admin_port(&self) -> Option<()> {
+        let url = self.admin.as_deref()?;
+        let admin: Endpoint = url.parse().ok()?;
+        let tls = Server::of_profile(self.clone()).tls(url).ok()??;
+        let name = ServerName::try_from(admin.host().to_owned()).ok()?;
+        let mut session = ClientConnection::new(tls.config().ok()?, name).ok()?;
+
+        let mut socket = connect(&admin)?;
+        socket.set_read_timeout(Some(VERIFY_TIMEOUT)).ok()?;
+        session.complete_io(&mut socket).ok()?;
+        (!session.is_handshaking()).then_some(())
     }
 }
 
-/// Connects to all URLs concurrently, and returns the index of the first that accepts.
-fn first_reachable<'a>(urls: impl IntoIterator<Item = &'a str>) -> Option<usize> {
+fn connect(endpoint: &Endpoint) -> Option<TcpStream> {
+    let mut addresses = (endpoint.host(), endpoint.port()).to_socket_addrs().ok()?;
+    addresses.find_map(|it| TcpStream::connect_timeout(&it, CONNECT_TIMEOUT).ok())
+}
+
+/// Checks all candidates concurrently, and returns the first that passes within `timeout`.
+fn first_passing(
+    candidates: Vec<Profile>,
+    check: fn(&Profile) -> bool,
+    timeout: Duration,
+) -> Option<Profile> {
     let (found, first) = std::sync::mpsc::sync_channel(NODES_MAX);
-    for (at, url) in urls.into_iter().enumerate() {
-        let Ok(endpoint) = url.parse::<Endpoint>() else { continue };
+    for candidate in candidates {
         let found = found.clone();
-        std::thread::spawn(move || {
-            let addresses = (endpoint.host(), endpoint.port()).to_socket_addrs();
-            let mut addresses = addresses.into_iter().flatten();
-            addresses.any(|it| TcpStream::connect_timeout(&it, CONNECT_TIMEOUT).is_ok())
-                && found.try_send(at).is_ok()
-        });
+        std::thread::spawn(move || check(&candidate) && found.try_send(candidate).is_ok());
     }
     drop(found);
-    first.recv_timeout(CONNECT_TIMEOUT).ok()
+    first.recv_timeout(timeout).ok()
 }

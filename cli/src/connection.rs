@@ -546,8 +546,7 @@ impl Server {
         };
         for name in Profile::saved_names() {
             let Some(mut saved) = Profile::saved(&name).unwrap_or_default() else { continue };
-            let is_used = (&saved.nodes, saved.fingerprint) == (&used.nodes, used.fingerprint);
-            if is_used && saved.remember_nodes(nodes) {
+            if saved.shares_nodes_with(used) && saved.remember_nodes(nodes) {
                 saved.save(&name)?;
             }
         }

@@ -38,8 +38,11 @@ impl Profile {
         let kind = |url: &str| {
             url.parse().ok().map(|it: Endpoint| (it.is_https(), is_this_machine(it.host())))
         };
-        let is_alike =
-            |own: &Option<String>, other: &str| own.as_deref().and_then(kind) == kind(other);
+        // The parser ignores a fragment, whose line breaks would add settings to `env`'s output.
+        let is_alike = |own: &Option<String>, other: &str| {
+            other.bytes().all(|byte| byte.is_ascii_graphic())
+                && own.as_deref().and_then(kind) == kind(other)
+        };
         let members = nodes.iter().filter(|node| node.state != NodeState::Removed);
         let mut urls = Vec::from_iter(members.clone().filter_map(|node| node.urls.clone()));
         urls.retain(|it| is_alike(&self.endpoint, &it.s3) && is_alike(&self.admin, &it.admin));
@@ -56,6 +59,14 @@ impl Profile {
         }
         unique.sort_by(|a, b| a.s3.cmp(&b.s3));
         std::mem::replace(&mut self.nodes, unique) != self.nodes
+    }
+
+    /// Returns whether the status that `used` has received may replace this profile's nodes.
+    ///
+    /// Equal nodes prove nothing, because any server can report the nodes of another cluster.
+    pub(super) fn shares_nodes_with(&self, used: &Self) -> bool {
+        (&self.nodes, self.fingerprint) == (&used.nodes, used.fingerprint)
+            && (self.fingerprint.is_some() || self.secret_key == used.secret_key)
     }
 
     /// Returns the profile with the URLs of another node, if its own is unreachable and that one is
@@ -131,4 +142,65 @@ fn first_passing(
     }
     drop(found);
     first.recv_timeout(timeout).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::cluster::node::LivenessInfo;
+    use wire::om::Secret;
+
+    use super::*;
+
+    fn urls(s3: &str) -> NodeUrls {
+        NodeUrls { s3: s3.to_owned(), admin: "https://node1:9001".to_owned() }
+    }
+
+    fn profile(secret: &str) -> Profile {
+        let own = urls("https://node1:9000");
+        Profile {
+            endpoint: Some(own.s3.clone()),
+            admin: Some(own.admin.clone()),
+            region: None,
+            ca: None,
+            fingerprint: None,
+            access_key: "key".to_owned(),
+            secret_key: Secret(secret.to_owned()),
+            session_token: None,
+            nodes: vec![own],
+        }
+    }
+
+    #[test]
+    fn a_url_with_a_line_break_is_not_remembered() {
+        let node = |s3: &str| NodeInfo {
+            id: None,
+            name: String::new(),
+            address: None,
+            roles: Vec::new(),
+            version: String::new(),
+            joined_ms: 0,
+            state: NodeState::Draining,
+            liveness: LivenessInfo::Live,
+            silent_ms: None,
+            datanodes: Vec::new(),
+            duplicate_at: None,
+            started_ms: Some(1),
+            urls: Some(urls(s3)),
+        };
+        let (valid, forged) = ("https://node2:9000", "https://node3:9000/#\ncredential_process=x");
+
+        let mut saved = profile("secret");
+        assert!(saved.remember_nodes(&[node(valid), node(forged)]));
+        assert_eq!(saved.nodes, [urls(valid)]);
+    }
+
+    #[test]
+    fn a_server_cannot_replace_the_nodes_of_another_cluster() {
+        assert!(profile("own").shares_nodes_with(&profile("own")));
+        assert!(!profile("own").shares_nodes_with(&profile("hostile")));
+
+        let fingerprint = Some("0".repeat(64).parse().unwrap());
+        let pinned = |secret: &str| Profile { fingerprint, ..profile(secret) };
+        assert!(pinned("own").shares_nodes_with(&pinned("colleague")));
+    }
 }

@@ -52,6 +52,12 @@ pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
             print(&format!("unset {name}\n"))?;
         }
     }
+    // Clients would trust the previous profile's CA for this server. A bundle that the user has set
+    // stays, because this server's certificate may need it.
+    if matches!(format, Format::Sh) && Profile::is_ca_exported() {
+        print("unset AWS_CA_BUNDLE\n")?;
+    }
+
     let text = settings(format, &credentials, &server.endpoints());
     print(&server.profile().map_or(text.clone(), |profile| with_session(text, format, profile)))
 }

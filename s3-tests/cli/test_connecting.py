@@ -181,6 +181,17 @@ def test_env_exports_a_login(machine, server, bucket):
     assert bucket in machine('eval "$(ferrozone env)"; ferrozone ls; ferrozone status')
 
 
+def test_env_unsets_the_ca_of_the_previous_profile(machine, server):
+    machine.log_in(Caller(server), "--name private --ca ca.pem")
+    machine.log_in(Caller(server), "--name public")
+    private, public = (f'eval "$(ferrozone env --profile {it})"' for it in ("private", "public"))
+    show = 'echo "${AWS_CA_BUNDLE-unset}"'
+
+    assert machine(f"{private}; {private}; {show}").endswith("/ca.pem\n")
+    assert machine(f"{private}; {public}; {show}") == "unset\n"
+    assert machine(f"export AWS_CA_BUNDLE=own.pem; {public}; {public}; {show}") == "own.pem\n"
+
+
 def test_a_login_that_fails_saves_nothing(machine, server):
     machine.log_in(Caller(server, "AKIAUNKNOWN", "secret"), code=5)
     machine.log_in(Caller(server), "--admin http://127.0.0.1:1", code=6)

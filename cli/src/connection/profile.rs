@@ -133,6 +133,15 @@ impl Profile {
         urls.any(|own| own == url) && keys.iter().all(|(name, own)| variable(name).as_ref() == *own)
     }
 
+    /// Returns whether `AWS_CA_BUNDLE` is set because `ferrozone env` has exported a saved profile.
+    pub(crate) fn is_ca_exported() -> bool {
+        let Some(url) = variable("AWS_ENDPOINT_URL") else { return false };
+        let Some(ca) = path_variable("AWS_CA_BUNDLE") else { return false };
+        let names = Self::saved_names();
+        let mut profiles = names.iter().filter_map(|name| Self::saved(name).ok()?);
+        profiles.any(|it| it.ca.as_ref() == Some(&ca) && it.is_exported_as(&url))
+    }
+
     /// Saves it under a name that the aws cli does not use. Returns its file.
     pub(crate) fn save(&self, name: &str) -> anyhow::Result<PathBuf> {
         if !aws_settings(name)?.is_empty() {

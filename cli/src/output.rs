@@ -133,11 +133,18 @@ pub(crate) fn report(error: &anyhow::Error) {
             }
             json!({ "error": fields }).to_string()
         }
-        false => format!("ferrozone: {error:#}{}", advice(error).unwrap_or_default()),
+        false => format!("ferrozone: {}{}", describe(error), advice(error).unwrap_or_default()),
     };
 
     // If standard error is closed, the exit code must still say what happened.
     let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Formats an error for a terminal. It may quote a server's response or a path made from an object
+/// key, so all control characters except line breaks are escaped.
+pub(crate) fn describe(error: &anyhow::Error) -> String {
+    let text = format!("{error:#}");
+    Vec::from_iter(text.split('\n').map(crate::show::printable)).join("\n")
 }
 
 /// Prints a warning on standard error.

@@ -210,6 +210,14 @@ def test_a_login_asks_for_the_secret_without_showing_it(machine, server):
     assert ROOT_SECRET_KEY not in terminal.shown
 
 
+def test_an_error_escapes_the_control_characters_of_a_key(machine, server, s3, bucket):
+    # The name is too long for a directory, so the download fails.
+    s3.put_object(Bucket=bucket, Key=f"\x1b[2J{'a' * 300}/b", Body=b"x")
+    machine.log_in(Caller(server))
+    error = machine(f"ferrozone cp -r s3://{bucket}/ out", code=1)
+    assert "make folder" in error and "\x1b" not in error
+
+
 def test_a_denied_command_says_how_to_learn_why(machine, server, bucket):
     machine.log_in(Caller(server).new_user(allow("s3:GetObject")), f"--admin {server.admin}")
     advice = machine(f"ferrozone ls s3://{bucket}", code=5).split("see why: ")[1].strip()

@@ -116,7 +116,7 @@ pub(crate) fn main() -> ExitCode {
     };
 
     outcome.unwrap_or_else(|error| {
-        eprintln!("mc: <ERROR> {error:#}");
+        eprintln!("mc: <ERROR> {}", crate::output::describe(&error));
         ExitCode::FAILURE
     })
 }

@@ -68,7 +68,9 @@ impl Owner {
             let is_shared = found.mode() & 0o022 != 0 && found.mode() & 0o1000 == 0;
             found.uid() == 0 && found.is_dir() && !is_shared
         };
-        let (path, Self { uid, gid }) = (std::path::absolute(directory)?, self);
+        // This drops a trailing slash, with which `symlink_metadata` would follow a link.
+        let path = PathBuf::from_iter(std::path::absolute(directory)?.components());
+        let Self { uid, gid } = self;
         ensure!(
             path.ancestors().all(is_controlled_by_root),
             "{0} does not belong to the server's user, and nothing was changed. Its path has a \

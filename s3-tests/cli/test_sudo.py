@@ -73,6 +73,10 @@ def test_root_replaces_a_disk(users):
         root(f"mkdir {mnt}/sbin")
         service(f"ln -s {mnt}/sbin trap")
         assert "chown" in root(f"ferrozone disk replace trap --data-dir {mnt}/d1", code=1)
+        root(f"mkdir -m 1770 {mnt}/shared; chgrp $(id -g nobody) {mnt}/shared")
+        service(f"ln -s {mnt}/sbin {mnt}/shared/trap")
+        line = f"ferrozone disk replace {mnt}/shared/trap/ --data-dir {mnt}/d1"
+        assert "chown" in root(line, code=1)
         assert os.stat(f"{mnt}/sbin").st_uid == 0
         service.kill()
 

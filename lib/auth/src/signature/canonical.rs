@@ -18,15 +18,17 @@
 //! the same resource and parameters. The only exception is a raw `+` in a query, which is not
 //! tried: its signer may mean a plus, but S3 reads a space.
 //!
-//! Invariants: no input causes a panic; the output is at most three times as long as the head.
+//! Invariants: no input causes a panic; the output is at most four times as long as the head.
 
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use http::HeaderMap;
 use http::request::Parts;
 
 use crate::signature::parse::split_ascii;
-use crate::uri::{self, UriPart};
+use crate::uri::{self, PercentDecoder, UriPart};
 
 /// How path and query are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,15 +52,19 @@ pub(crate) fn canonical_request(
     out.push(b'\n');
     write_text(parts.uri.path(), UriPart::Path, form, &mut out);
     out.push(b'\n');
-    write_query(parts.uri.query().unwrap_or(""), form, &mut out);
+    let query = parts.uri.query().unwrap_or("");
+    write_query(query, form, &mut out);
     out.push(b'\n');
 
+    // An unauthenticated client can list hundreds of headers, so the query is parsed only once.
+    let parameters = LazyCell::new(|| values_by_name(query));
     for name in split_ascii(signed_headers, b';') {
         out.extend_from_slice(name.as_bytes());
         out.push(b':');
-        match hoisted_value(parts, name) {
-            Some(value) => write_folded(&value, &mut out),
-            None => write_values(&parts.headers, name, &mut out),
+        if query.is_empty() || !may_be_hoisted(parts, name) {
+            write_values(&parts.headers, name, &mut out);
+        } else if let Some(value) = parameters.get(name.to_ascii_lowercase().as_bytes()) {
+            write_folded(&uri::decoded_value(value).collect::<Vec<u8>>(), &mut out);
         }
         out.push(b'\n');
     }
@@ -74,12 +80,23 @@ pub(crate) fn canonical_request(
 /// such headers into a presigned URL and still lists them as signed. The gateway applies them like
 /// headers, and the signature covers the query, so omitting the header changes nothing.
 pub(crate) fn hoisted_value(parts: &Parts, name: &str) -> Option<Vec<u8>> {
-    let query = parts.uri.query()?;
-    if !name.starts_with("x-amz-") || parts.headers.contains_key(name) {
-        return None;
-    }
+    let query = parts.uri.query().filter(|_| may_be_hoisted(parts, name))?;
     let (_, value) = uri::pairs(query).find(|(other, _)| uri::is_ignoring_case(other, name))?;
     Some(uri::decoded_value(value).collect())
+}
+
+fn may_be_hoisted(parts: &Parts, name: &str) -> bool {
+    name.starts_with("x-amz-") && !parts.headers.contains_key(name)
+}
+
+/// Returns the first raw value of each parameter, by its decoded name in lower case.
+fn values_by_name(query: &str) -> BTreeMap<Vec<u8>, &str> {
+    let mut values = BTreeMap::new();
+    for (name, value) in uri::pairs(query) {
+        let name: Vec<u8> = PercentDecoder::new(name).collect();
+        values.entry(name.to_ascii_lowercase()).or_insert(value);
+    }
+    values
 }
 
 fn write_text(raw: &str, part: UriPart, form: UriForm, out: &mut Vec<u8>) {
@@ -205,6 +222,33 @@ mod tests {
             text.contains("\nabsent:\nempty:\nhost:h\nx-amz-meta-a:one two three,four\n\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn missing_amz_headers_come_from_the_query() {
+        let uri = "/?X-Amz-Meta-%41=one++two&x-amz-meta-a=late&x-amz-meta-b=query&range=1";
+        let signed = "range;x-amz-meta-a;x-amz-meta-b;x-amz-meta-c";
+        let text = canonical(uri, &[("x-amz-meta-b", "header")], signed, UriForm::Recoded);
+        assert!(
+            text.contains("\nrange:\nx-amz-meta-a:one two\nx-amz-meta-b:header\nx-amz-meta-c:\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn the_query_is_not_searched_for_each_signed_header() {
+        let uri = format!("/?{}", "&".repeat(60_000));
+        let fastest_ns = |count: usize| {
+            let names: Vec<_> = (0..count).map(|number| format!("x-amz-{number}")).collect();
+            let signed = names.join(";");
+            let times = (0..5).map(|_| {
+                let started_ns = wire::clock::steady_ns();
+                canonical(&uri, &[], &signed, UriForm::Recoded);
+                wire::clock::steady_ns() - started_ns
+            });
+            times.min().unwrap()
+        };
+        assert!(fastest_ns(500) < 30 * fastest_ns(1));
     }
 
     #[test]

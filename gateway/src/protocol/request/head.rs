@@ -9,6 +9,9 @@
 //!
 //! [`RequestContext::headers`]: crate::access::request::RequestContext::headers
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+
 use http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
     CONTENT_TYPE, EXPIRES, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
@@ -112,6 +115,8 @@ pub(crate) fn with_query_headers(
             || stands_for_header(&name.to_ascii_lowercase(), method, query)
     })?;
 
+    // An unauthenticated client can send a long list and many parameters, so it is parsed once.
+    let signed = LazyCell::new(|| signed_amz_headers(headers, query));
     let mut merged: Option<HeaderMap> = None;
     for parameter in query.iter() {
         let invalid =
@@ -132,8 +137,7 @@ pub(crate) fn with_query_headers(
         };
 
         let is_ignored = |name: &str| {
-            IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-                && !is_signed_header(name, headers, query)
+            IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !signed.contains(name)
         };
         if SIGNATURE_PARAMETERS.contains(&name.as_str()) || is_ignored(name.as_str()) {
             continue;
@@ -153,11 +157,12 @@ pub(crate) fn with_query_headers(
     Ok(merged)
 }
 
-/// Returns whether a presigned URL or the `Authorization` header lists a header as signed.
-fn is_signed_header(name: &str, headers: &HeaderMap, query: &Query) -> bool {
+/// Returns the `x-amz-*` headers that a presigned URL or the `Authorization` header lists as
+/// signed.
+fn signed_amz_headers<'a>(headers: &'a HeaderMap, query: &'a Query) -> BTreeSet<&'a str> {
     let authorization = || headers.get(AUTHORIZATION)?.to_str().ok();
     let list = query.get("X-Amz-SignedHeaders").or_else(authorization).unwrap_or("");
-    list.split([';', '=', ',', ' ']).any(|listed| listed == name)
+    list.split([';', '=', ',', ' ']).filter(|name| name.starts_with("x-amz-")).collect()
 }
 
 fn stands_for_header(lower: &str, method: &Method, query: &Query) -> bool {
@@ -237,6 +242,30 @@ mod tests {
         assert_eq!(merged(&[], ignored), Ok(None));
         assert_eq!(merged(&[], "AWSAccessKeyId=x&Expires=1&Signature=x"), Ok(None));
         assert_eq!(merged(&[], "Expires=never").unwrap().unwrap()["expires"].as_bytes(), b"never");
+    }
+
+    #[test]
+    fn a_checksum_in_the_query_counts_if_it_is_listed_as_signed() {
+        let query = "X-Amz-SignedHeaders=host%3Bx-amz-checksum-sha1&x-amz-checksum-sha1=a&\
+                     x-amz-checksum-crc32=b";
+        let found = merged(&[], query).unwrap().unwrap();
+        assert_eq!((found.len(), found["x-amz-checksum-sha1"].as_bytes()), (1, &b"a"[..]));
+    }
+
+    #[test]
+    fn the_signed_headers_are_not_searched_for_each_parameter() {
+        let fastest_ns = |count: usize| {
+            let mut pieces: Vec<_> = (0..count).map(|at| format!("x-amz-sdk-{at}=")).collect();
+            pieces.push(format!("X-Amz-SignedHeaders={}", ";".repeat(100_000)));
+            let query = Query::unchecked(Some(&pieces.join("&"))).unwrap();
+            let times = (0..5).map(|_| {
+                let started_ns = wire::clock::steady_ns();
+                assert_eq!(with_query_headers(&Method::PUT, &HeaderMap::new(), &query), Ok(None));
+                wire::clock::steady_ns() - started_ns
+            });
+            times.min().unwrap()
+        };
+        assert!(fastest_ns(190) < 30 * fastest_ns(1));
     }
 
     #[test]

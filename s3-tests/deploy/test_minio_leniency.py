@@ -103,6 +103,17 @@ def test_a_literal_key_cannot_shadow_a_denied_one(ours):
     assert body_of(ours.s3, bucket, "/k") == b"kept"
 
 
+@pytest.mark.parametrize("key", ["/k", "//k"])
+def test_a_delete_marker_cannot_shadow_a_denied_key(ours, key):
+    """The marker would redirect other clients to the literal key, which the user could read."""
+    bucket, raw = ours.new_bucket(), Raw(ours.server.address)
+    set_versioning(ours.s3, bucket, "Enabled")
+    user = ours.new_user(allow("s3:*"), deny("s3:*", s3_arn(f"{bucket}/k")))
+    as_own_client = dict(headers=[("User-Agent", "ferrozone")], signer=user.signer())
+    assert raw.request("DELETE", f"/{bucket}/{key}", **as_own_client).code == "AccessDenied"
+    assert body_of(ours.s3, bucket, key) == b"kept"
+
+
 def test_an_existing_key_with_a_slash_stays_its_own_object(make_server):
     server = make_server().start()
     s3, plain, versioned = Caller(server).s3, fresh_name(), fresh_name()

@@ -218,7 +218,7 @@ impl MinioStatement {
     }
 
     /// Like [`Self::names_resource`], but the exact key also counts where it restricts. MinIO drops
-    /// a key's leading slash, and its objects have no ACLs that could open them.
+    /// a key's leading slashes, and its objects have no ACLs that could open them.
     fn covers_resource(
         &self,
         effect: Effect,
@@ -247,7 +247,7 @@ impl MinioStatement {
         let is_of_object = question.action.scope() == ActionScope::Object
             && !actions::is_about_object_acl(question.action);
         let resource = match question.key.filter(|_| is_of_object) {
-            Some(key) => format!("{bucket}/{}", key.strip_prefix('/').unwrap_or(key)),
+            Some(key) => format!("{bucket}/{}", key.trim_start_matches('/')),
             None if question.action == Action::ListAllMyBuckets => "/".to_owned(),
             None if self.is_of_bucket => bucket.to_owned(),
             None => format!("{bucket}/"),

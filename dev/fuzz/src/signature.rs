@@ -42,6 +42,12 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
              X-Amz-Signature={PLACEHOLDER}\nhost:localhost"
         ),
         format!(
+            "PUT /b/k?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={credential}&\
+             X-Amz-Date={TIMESTAMP}&X-Amz-Expires=60&X-Amz-Content-Sha256={hash}&\
+             X-Amz-SignedHeaders=host%3Bx-amz-content-sha256%3Bx-amz-meta-a&x-amz-meta-a=b+%20c&\
+             X-Amz-Signature={PLACEHOLDER}\nhost:localhost"
+        ),
+        format!(
             "PUT /b/k?acl&versionId=1\nhost:localhost\ndate:Fri, 24 May 2013 00:00:00 GMT\n\
              content-type:text/plain\nx-amz-acl:private\n\
              authorization:AWS {ACCESS_KEY}:{PLACEHOLDER}"

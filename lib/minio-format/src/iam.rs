@@ -111,29 +111,45 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
             return Ok(());
         }
 
-        let exported = store.keyring.open_configuration(&path, content).and_then(|content| {
-            let stored = parser.parse(&content).filter(Value::is_object);
-            let exported = stored.and_then(|stored| match export {
-                "policies.json" => Some(policy(stored)),
-                "users.json" => user(&stored["credentials"]),
-                "svcaccts.json" => {
-                    service_account(&name, &stored["credentials"], root_password, &mut parser)
-                }
-                _ => Some(stored),
-            });
-            exported.ok_or_else(|| match parser.is_exhausted() {
-                true => Error::corrupt(format!(
-                    "the IAM files need over {} MiB of memory",
-                    PARSED_BYTES_MAX >> 20
-                )),
-                false => Error::corrupt("the file is malformed"),
-            })
+        let content = store.keyring.open_configuration(&path, content);
+        let content = content.map_err(|it| system::locate(&path, it))?;
+        let stored = parser.parse(&content).filter(Value::is_object);
+        let (export, name) = match stored.as_ref().and_then(service_account_key) {
+            Some(key) if export != "svcaccts.json" => ("svcaccts.json", key.to_owned()),
+            _ => (export, name),
+        };
+
+        let exported = stored.and_then(|stored| match export {
+            "policies.json" => Some(policy(stored)),
+            "users.json" => user(&stored["credentials"]),
+            "svcaccts.json" => {
+                service_account(&name, &stored["credentials"], root_password, &mut parser)
+            }
+            _ => Some(stored),
+        });
+        let exported = exported.ok_or_else(|| match parser.is_exhausted() {
+            true => Error::corrupt(format!(
+                "the IAM files need over {} MiB of memory",
+                PARSED_BYTES_MAX >> 20
+            )),
+            false => Error::corrupt("the file is malformed"),
         });
         files.entry(export).or_default()[name] =
             exported.map_err(|it| system::locate(&path, it))?;
         Ok(())
     })?;
     Ok(files)
+}
+
+/// Returns the access key in a file if that file is a service account.
+///
+/// Its directory does not tell. Any user may choose the access key of a service account, and MinIO
+/// builds the path from it, so the key `../users/alice` replaces the file of the user alice. Read
+/// as a user, it would give alice's policies to whoever chose its secret key.
+fn service_account_key(stored: &Value) -> Option<&str> {
+    let credentials = &stored["credentials"];
+    let has_parent = credentials["parentUser"].as_str().is_some_and(|name| !name.is_empty());
+    has_parent.then(|| credentials["accessKey"].as_str().unwrap_or_default())
 }
 
 /// Returns the policies that MinIO has without storing them. A stored one replaces its namesake.

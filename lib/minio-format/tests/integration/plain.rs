@@ -147,6 +147,29 @@ fn a_service_account_is_active_only_with_a_verified_token() {
 }
 
 #[test]
+fn a_service_account_in_another_directory_is_not_a_user_or_a_mapping() {
+    let (drive, deployment) = empty_store();
+    let keys = ["../policydb/users/x", "../users/admin"];
+    for key in keys {
+        let credentials = json!({
+            "accessKey": key,
+            "secretKey": "secret",
+            "sessionToken": "e30.e30.e30",
+            "parentUser": "mallory",
+        });
+        let path = format!(".minio.sys/config/iam/{}/identity.json", &key[3..]);
+        write(&drive, &path, json!({"credentials": credentials}).to_string());
+    }
+
+    let iam = deployment.iam().unwrap();
+    assert_eq!(iam["users.json"], json!({}));
+    assert_eq!(iam["user_mappings.json"], json!({}));
+    for key in keys {
+        assert_eq!(iam["svcaccts.json"][key]["parent"], "mallory");
+    }
+}
+
+#[test]
 fn json_that_expands_in_memory_is_rejected() {
     let (drive, deployment) = empty_store();
     let json = format!(r#"{{"a":[{}0]}}"#, r#"{"":0},"#.repeat(200_000));

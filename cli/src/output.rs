@@ -264,6 +264,7 @@ mod tests {
                 status: status.try_into().unwrap(),
                 code: s3_code.to_owned(),
                 message: String::new(),
+                reason: String::new(),
                 request_id: String::new(),
             }));
             for error in [anyhow::Error::new(of_s3), ErrorResponse::new(admin_code, "").into()] {

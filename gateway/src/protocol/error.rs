@@ -16,7 +16,7 @@ use rpc::http::Throttled;
 use rpc::service::CallError;
 use wire::names::NameError;
 use wire::om::{IamErrorKind, Rejection, SnapshotKind};
-use wire::status::{Failure, Status};
+use wire::status::{DISKS_FULL_REASON, Failure, Status};
 
 /// Seconds after which a client should try again when the server is overloaded or starting.
 const RETRY_AFTER_S: u64 = 1;
@@ -552,12 +552,16 @@ pub(crate) const DISKS_FULL: &str =
 impl From<Failure> for S3Error {
     fn from(failure: Failure) -> Self {
         match failure.status {
-            Status::DiskFull if failure.needs_operator => {
-                Self::unavailable(format!("{DISKS_FULL} {}", failure.message))
+            Status::DiskFull => {
+                let advice = match failure.needs_operator {
+                    true => failure.message.as_str(),
+                    false => {
+                        "Delete objects, or add a disk. `ferrozone status` lists the full ones."
+                    }
+                };
+                Self::unavailable(format!("{DISKS_FULL} {advice}"))
+                    .with("Reason", DISKS_FULL_REASON)
             }
-            Status::DiskFull => Self::unavailable(format!(
-                "{DISKS_FULL} Delete objects, or add a disk. `ferrozone status` lists the full ones."
-            )),
             _ if failure.needs_operator => {
                 Self::unavailable(format!("Nothing was stored. {}", failure.message))
             }
@@ -667,6 +671,8 @@ mod tests {
                 error.message
             );
             assert_eq!(error.headers.iter().any(|(name, _)| *name == "retry-after"), http == 503);
+            let has_reason = error.details.contains(&("Reason", DISKS_FULL_REASON.to_owned()));
+            assert_eq!(has_reason, status == Status::DiskFull);
         }
     }
 

@@ -69,6 +69,9 @@ pub struct S3Error {
     pub code: String,
     /// The server's explanation; may be empty.
     pub message: String,
+    /// The `<Reason>` element, with which Ferrozone tells apart errors that have the same code.
+    /// Usually empty.
+    pub reason: String,
     /// The server's id of the request, to be quoted to its operator; may be empty.
     pub request_id: String,
 }

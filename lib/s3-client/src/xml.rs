@@ -212,6 +212,7 @@ pub(crate) struct CopyObjectResult {
 struct ErrorDocument {
     code: String,
     message: String,
+    reason: String,
     request_id: String,
     bucket_name: String,
 }
@@ -256,7 +257,8 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
         false => document.message,
     };
 
-    Error::S3(Box::new(S3Error { status, code: document.code, message, request_id }))
+    let (code, reason) = (document.code, document.reason);
+    Error::S3(Box::new(S3Error { status, code, message, reason, request_id }))
 }
 
 /// Returns the body of a DeleteObjects request, which asks only for failures.
@@ -416,6 +418,13 @@ mod tests {
         let error = error(StatusCode::NOT_FOUND, &HeaderMap::new(), body);
         assert!(error.is_not_found());
         assert_eq!(error.to_string(), "NoSuchKey (404): no <such> key [request R1]");
+    }
+
+    #[test]
+    fn error_document_gives_its_reason() {
+        let body = b"<Error><Code>ServiceUnavailable</Code><Reason>DisksFull</Reason></Error>";
+        let error = error(StatusCode::SERVICE_UNAVAILABLE, &HeaderMap::new(), body);
+        assert_eq!(error.s3().unwrap().reason, "DisksFull");
     }
 
     #[test]

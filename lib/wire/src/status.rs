@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::HostPort;
 
+/// The `<Reason>` element of the S3 error for [`Status::DiskFull`]. S3 has no error code for that
+/// condition, so our own clients recognize it by this value.
+pub const DISKS_FULL_REASON: &str = "DisksFull";
+
 /// What to do about a call that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Status {

@@ -21,6 +21,7 @@ use anyhow::{Context, bail, ensure};
 use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 use http::HeaderMap;
 use s3_client::{Error, VersionEntry, Versioning};
+use wire::status::DISKS_FULL_REASON;
 
 use super::cleanup::Cleanup;
 use super::delete::{is_clients_marker, remaining};
@@ -646,7 +647,7 @@ fn missing<'v>(source: &'v [VersionEntry], steps: &[Step]) -> Vec<&'v VersionEnt
 /// reason. The rejection has no S3 error code of its own.
 pub(crate) fn is_target_full(error: &anyhow::Error) -> bool {
     let response = error.downcast_ref().and_then(Error::s3);
-    response.is_some_and(|it| it.status == 503 && it.message.contains("disks are full"))
+    response.is_some_and(|it| it.reason == DISKS_FULL_REASON)
         || error
             .downcast_ref()
             .is_some_and(|it: &io::Error| it.kind() == io::ErrorKind::StorageFull)
@@ -659,4 +660,27 @@ fn may_have_changed(error: &anyhow::Error) -> bool {
         Some(Error::S3(error)) => matches!(error.status.as_u16(), 409 | 412 | 500 | 503),
         _ => false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use s3_client::S3Error;
+
+    use super::*;
+
+    #[test]
+    fn a_full_target_is_recognized_by_the_reason_and_not_by_the_message() {
+        let is_full = |message: &str, reason: &str| {
+            let response = Error::S3(Box::new(S3Error {
+                status: http::StatusCode::SERVICE_UNAVAILABLE,
+                code: "ServiceUnavailable".to_owned(),
+                message: message.to_owned(),
+                reason: reason.to_owned(),
+                request_id: String::new(),
+            }));
+            is_target_full(&anyhow::Error::new(response).context("copy"))
+        };
+        assert!(is_full("No space is left.", DISKS_FULL_REASON));
+        assert!(!is_full("Too many disks are full.", ""));
+    }
 }

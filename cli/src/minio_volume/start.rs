@@ -15,12 +15,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use admin_api::GetStatus;
 use anyhow::{Context, anyhow, bail, ensure};
 use node::config::{Config, Role, STORE_ON_MINIO_DRIVE};
 use node::identity::NodeIdentity;
 use node::{LivenessPorts, Node, SetupError};
 use s3_client::{Credentials, S3Client};
 use sha2::{Digest, Sha256};
+use wire::limits::SESSION_SILENCE_MS;
 use wire::om::PauseLifecycle;
 
 use super::drive::{Drive, Phase, Record, arguments, blocking, on_each, store_on};
@@ -28,17 +30,20 @@ use super::space::Inventory;
 use super::usage;
 use crate::connection::S3_CONNECTIONS;
 use crate::provision::own_clients;
-use crate::s3::{ImportTarget, MinioDirectories, MinioSecrets, import_minio, is_target_full};
-use crate::show::{count, printable, size};
+use crate::s3::{
+    ImportTarget, MinioDirectories, MinioSecrets, MirrorOutcome, import_minio, is_target_full,
+};
+use crate::show::{count, printable, size, span};
 
 /// How messages refer to `node.minio_accept`. Most users of this mode have no configuration file.
 const ACCEPT_VARIABLE: &str = "FERROZONE_NODE__MINIO_ACCEPT";
 /// Maximum number of differences that the error of an incomplete import repeats.
 const EXAMPLES_MAX: usize = 3;
-/// Shortest and longest pause before an import that found the drives full is resumed. Each attempt
-/// lists all objects again.
-const FULL_PAUSE_MIN: Duration = Duration::from_secs(1);
-const FULL_PAUSE_MAX: Duration = Duration::from_secs(5 * 60);
+/// Number of early retries of an import that found the drives full. The pauses before them double
+/// from 1 s, because each attempt lists all objects again.
+const EARLY_RETRIES: u32 = 9;
+/// Time for the background workers to free blocks, in addition to the timeouts that they wait for.
+const FREEING_MARGIN: Duration = Duration::from_secs(5 * 60);
 /// The marker that `ferrozone disk replace` writes.
 const REPLACE_NAME: &str = "replace";
 /// What to say instead of anything that relies on MinIO's files.
@@ -53,6 +58,8 @@ pub(crate) struct Volume {
     record: Record,
     /// Set if the import has not finished.
     source: Option<MinioDirectories>,
+    /// The total size of the objects in `source`.
+    source_bytes: u64,
 }
 
 impl Volume {
@@ -88,7 +95,7 @@ impl Volume {
             }
             None => return Ok(None),
         };
-        let volume = Self { paths, drives, record, source: None };
+        let volume = Self { paths, drives, record, source: None, source_bytes: 0 };
 
         if volume.record.phase < Phase::Served {
             let has_roles = Role::ALL.into_iter().all(|role| config.has_role(role));
@@ -217,7 +224,7 @@ impl Volume {
             "{} the import of MinIO's data. Clients are not served until it has finished",
             if is_new { "starting" } else { "resuming" }
         );
-        self.source = Some(source);
+        (self.source, self.source_bytes) = (Some(source), inventory.bytes);
         Ok(())
     }
 
@@ -332,23 +339,8 @@ impl Volume {
 
         // What a rule expires in a finished bucket would be a difference after an interruption.
         target.admin.call(PauseLifecycle { is_paused: true }).await?;
-        let mut pause = FULL_PAUSE_MIN;
-        let outcome = loop {
-            match Box::pin(import_minio(source, &target, false)).await {
-                // A killed import leaves the blocks of unfinished uploads behind. Only a running
-                // server frees them, so after an exit the next start would find no space either.
-                Err(error) if is_target_full(&error) => tracing::warn!(
-                    "the import of MinIO's data is waiting for free space. The data of interrupted \
-                     uploads is freed within about an hour. If that is not enough, enlarge the \
-                     drives, or import onto other disks (docs/guides/minio.md)"
-                ),
-                outcome => break outcome,
-            }
-            tokio::time::sleep(pause).await;
-            pause = FULL_PAUSE_MAX.min(2 * pause);
-        };
-        let outcome =
-            outcome.context("the import of MinIO's data stopped. The next start resumes it")?;
+        let delete_grace = node.config().om.delete_grace.0;
+        let outcome = self.copy(source, &target, delete_grace).await?;
 
         let drives = on_each(&self.paths, Drive::read).into_iter().flatten();
         if !self.record.has_stamps_of(&Vec::from_iter(drives)) {
@@ -385,6 +377,42 @@ impl Volume {
             "finished the import of MinIO's data"
         );
         Ok(())
+    }
+
+    /// Runs the import. If the drives are full, waits until failed uploads no longer take space.
+    /// Only a running server frees that, so after an exit the next start would find none either.
+    async fn copy(
+        &self,
+        source: &MinioDirectories,
+        target: &ImportTarget,
+        delete_grace: Duration,
+    ) -> anyhow::Result<MirrorOutcome> {
+        let mut pauses = pauses_when_full(delete_grace);
+        loop {
+            let outcome = Box::pin(import_minio(source, target, false)).await;
+            if !outcome.as_ref().is_err_and(is_target_full) {
+                let stopped = "the import of MinIO's data stopped. The next start resumes it";
+                return outcome.context(stopped);
+            }
+
+            let Some(pause) = pauses.next() else { break };
+            tracing::warn!(
+                "the import of MinIO's data is waiting for free space, which interrupted uploads \
+                 may still take. It retries in {}. If you enlarge the drives, restart the server \
+                 to resume immediately",
+                span(pause.as_millis() as u64)
+            );
+            tokio::time::sleep(pause).await;
+        }
+
+        let imported_bytes = target.admin.call(GetStatus {}).await?.om.map_or(0, |om| om.bytes);
+        let error = anyhow!(
+            "a second copy of its {} does not fit. The drives are full, and need space for {} \
+             more, plus redundancy. If you enlarge them, the next start resumes the import",
+            size(self.source_bytes),
+            size(self.source_bytes.saturating_sub(imported_bytes))
+        );
+        Err(self.cannot_import(error).context(SetupError))
     }
 
     /// Fails if MinIO or another server has changed the drives since they were examined.
@@ -462,6 +490,18 @@ impl Volume {
     }
 }
 
+/// Returns the pauses before the retries of an import that finds the drives full.
+///
+/// The blocks of a killed upload are freed when its gateway's session has expired and the delete
+/// grace period has passed. Each failed retry leaves such blocks too, so regular retries could keep
+/// the drives full forever. The last pause is therefore long enough for all of them to be freed. If
+/// the drives fill up after it, they are too small.
+fn pauses_when_full(delete_grace: Duration) -> impl Iterator<Item = Duration> {
+    let early = (0..EARLY_RETRIES).map(|retry| Duration::from_secs(1 << retry));
+    let last = Duration::from_millis(SESSION_SILENCE_MS) + FREEING_MARGIN;
+    early.chain([last.saturating_add(delete_grace)])
+}
+
 /// Returns the value of `node.minio_accept` that accepts a finding. It is valid for that finding
 /// only, because people forget to remove settings.
 fn choice(kind: &str, finding: impl IntoIterator<Item = impl AsRef<str>>) -> String {
@@ -478,4 +518,21 @@ fn is_accepted(config: &Config, choice: &str) -> bool {
 pub(super) async fn digest_of(source: &MinioDirectories) -> anyhow::Result<String> {
     let store = source.store().clone();
     blocking(move || Ok(store.digest()?)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_space_ends_after_all_failed_uploads_are_freed() {
+        let delete_grace = Duration::from_secs(3600);
+        let pauses = Vec::from_iter(pauses_when_full(delete_grace).take(100));
+        assert_eq!(pauses[0], Duration::from_secs(1));
+        assert!(pauses.iter().sum::<Duration>() < Duration::from_secs(90 * 60));
+
+        // A session expires late by up to a tenth of its timeout.
+        let until_freed = Duration::from_millis(SESSION_SILENCE_MS * 11 / 10) + delete_grace;
+        assert!(pauses[pauses.len() - 1] > until_freed);
+    }
 }

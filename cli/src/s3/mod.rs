@@ -49,8 +49,8 @@ pub(crate) use self::copy::{CpArgs, MvArgs};
 pub(crate) use self::delete::{RbArgs, RmArgs, delete_bucket, rb, rm};
 pub(crate) use self::du::DuArgs;
 pub(crate) use self::mirror::{
-    ImportTarget, ImportVerification, MinioDirectories, MinioSecrets, MirrorArgs, import_minio,
-    is_target_full, verify_minio_import,
+    ImportTarget, ImportVerification, MinioDirectories, MinioSecrets, MirrorArgs, MirrorOutcome,
+    import_minio, is_target_full, verify_minio_import,
 };
 pub(crate) use self::restore::{RestoreArgs, UndeleteArgs, restore, undelete};
 pub(crate) use self::share::ShareArgs;

@@ -47,6 +47,7 @@ pub(crate) use self::embedded::{ImportTarget, import_minio};
 use self::minio::IamExport;
 use self::options::{MirrorOptions, MirrorTarget};
 pub(crate) use self::read_back::{ImportVerification, verify_minio_import};
+pub(crate) use self::report::MirrorOutcome;
 use self::report::{MirrorReport, ReportFormat};
 use self::run::import_users;
 use self::source::{MirrorSource, SourceArgs, ferrozone_created};

@@ -320,6 +320,30 @@ def test_an_incomplete_import_must_be_accepted_and_prevents_the_cleanup(volume):
     assert "1 object could not be imported" in ours.refused_cleanup()
 
 
+def test_a_rejected_version_does_not_keep_newer_ones_or_settings_out(volume):
+    lock = {
+        "ObjectLockEnabled": "Enabled",
+        "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}},
+    }
+
+    def write(minio):
+        s3 = minio_client(minio)
+        s3.create_bucket(Bucket="box", ObjectLockEnabledForBucket=True)
+        put(s3, "box", "key", b"old")
+        # MinIO accepts this tag, which S3 reserves.
+        put(s3, "box", "key", b"rejected", Tagging="aws%3Aowner=x")
+        put(s3, "box", "key", b"new")
+        s3.put_object_lock_configuration(Bucket="box", ObjectLockConfiguration=lock)
+
+    _, ours = volume(1, write)
+    log = ours.failed_start()
+    assert "InvalidTag" in log
+    assert objects_of(ours.start(choice_in(log, "incomplete"))) == {"key": b"new"}
+    found = client_of(ours).get_object_lock_configuration(Bucket="box")
+    assert found["ObjectLockConfiguration"] == lock
+    assert "1 object could not be imported" in ours.refused_cleanup()
+
+
 def test_unreadable_users_can_be_accepted_and_the_cleanup_names_them(volume):
     def write(minio):
         add_objects(minio)

@@ -340,7 +340,7 @@ impl Volume {
         // What a rule expires in a finished bucket would be a difference after an interruption.
         target.admin.call(PauseLifecycle { is_paused: true }).await?;
         let delete_grace = node.config().om.delete_grace.0;
-        let outcome = self.copy(source, &target, delete_grace).await?;
+        let outcome = self.copy(source, &target, None, delete_grace).await?;
 
         let drives = on_each(&self.paths, Drive::read).into_iter().flatten();
         if !self.record.has_stamps_of(&Vec::from_iter(drives)) {
@@ -366,6 +366,10 @@ impl Volume {
             )
             .context(SetupError));
         }
+        if outcome.different > 0 {
+            tracing::info!("completing the import without the accepted losses (node.minio_accept)");
+            self.copy(source, &target, Some(&outcome), delete_grace).await?;
+        }
 
         target.admin.call(PauseLifecycle { is_paused: false }).await?;
         self.record.not_imported = outcome.incomplete;
@@ -385,11 +389,12 @@ impl Volume {
         &self,
         source: &MinioDirectories,
         target: &ImportTarget,
+        accepted: Option<&MirrorOutcome>,
         delete_grace: Duration,
     ) -> anyhow::Result<MirrorOutcome> {
         let mut pauses = pauses_when_full(delete_grace);
         loop {
-            let outcome = Box::pin(import_minio(source, target, false)).await;
+            let outcome = Box::pin(import_minio(source, target, accepted)).await;
             if !outcome.as_ref().is_err_and(is_target_full) {
                 let stopped = "the import of MinIO's data stopped. The next start resumes it";
                 return outcome.context(stopped);

@@ -221,6 +221,11 @@ impl MirrorRun<'_> {
             mirror.lift_quota().await?;
         }
         let mut differences = mirror.mirror_objects().await?;
+        if args.is_final {
+            mirror.is_incomplete.set(false);
+            // A copy looks foreign if its metadata leaves no room for its origin.
+            mirror.has_foreign_objects.set(false);
+        }
         cleanup.run(self.target).await?;
 
         if state == Versioning::Suspended && present == Some(Versioning::Enabled) {
@@ -479,6 +484,10 @@ impl BucketMirror<'_> {
             bail!("a lifecycle rule of the target could delete the copy immediately");
         }
 
+        let is_skipped = |error: &anyhow::Error| {
+            error.is::<Unreadable>()
+                || (self.args.is_final && !may_have_changed(error) && !is_fatal(error))
+        };
         let mut skipped = None;
         for version in missing {
             if !self.args.dry_run {
@@ -487,7 +496,7 @@ impl BucketMirror<'_> {
                 self.report.bar.inc(version.size_bytes);
                 match added {
                     // Otherwise one lost old version would keep the current one out.
-                    Err(error) if error.is::<Unreadable>() => {
+                    Err(error) if is_skipped(&error) => {
                         skipped.get_or_insert(error);
                         continue;
                     }

@@ -28,8 +28,11 @@ pub(crate) struct ImportTarget {
     pub(crate) region: String,
 }
 
-/// Imports all buckets and then the users, or continues an import that was interrupted. `deletes`
-/// has the meaning of `--delete`.
+/// Imports all buckets and then the users, or continues an import that was interrupted.
+///
+/// `accepted` is the outcome of an earlier call whose differences the operator has accepted. The
+/// buckets that differed are then completed without the versions that cannot be copied. Otherwise
+/// one such version would keep its bucket's policy, default retention and default encryption out.
 ///
 /// # Errors
 /// If the target is unreachable or full. An object or bucket that cannot be imported is a
@@ -38,12 +41,14 @@ pub(crate) struct ImportTarget {
 pub(crate) async fn import_minio(
     directories: &MinioDirectories,
     target: &ImportTarget,
-    deletes: bool,
+    accepted: Option<&MirrorOutcome>,
 ) -> anyhow::Result<MirrorOutcome> {
     let source = MirrorSource::Directories(directories);
-    let locations = whole_buckets(&source.buckets(false).await?);
+    let mut buckets = source.buckets(false).await?;
+    buckets.retain(|name| accepted.is_none_or(|it| it.different_by_bucket.contains_key(name)));
+    let locations = whole_buckets(&buckets);
 
-    let options = &MirrorOptions { delete: deletes, ..MirrorOptions::default() };
+    let options = &MirrorOptions { is_final: accepted.is_some(), ..MirrorOptions::default() };
     let report = &MirrorReport::new(false, ReportFormat::Log, ProgressBar::hidden());
     let export = directories.iam().await;
     if let Err(error) = &export {

@@ -32,6 +32,10 @@ pub(super) struct MirrorOptions {
     /// buckets are then not copied either.
     #[arg(long, value_name = "WHAT", value_delimiter = ',')]
     pub(super) ignore: Vec<Property>,
+    /// Whether no later run follows and no other client has written to the target. Then newer
+    /// versions and the settings of a bucket do not wait for a version that cannot be copied.
+    #[arg(skip)]
+    pub(super) is_final: bool,
 }
 
 impl MirrorOptions {

@@ -38,7 +38,7 @@ pub(crate) struct MirrorOutcome {
     /// end.
     #[serde(skip)]
     pub(crate) incomplete: u64,
-    different_by_bucket: BTreeMap<String, u64>,
+    pub(super) different_by_bucket: BTreeMap<String, u64>,
     pub(crate) differences: Vec<Difference>,
     /// What the user should know, but no further run can change.
     pub(crate) notes: BTreeSet<String>,

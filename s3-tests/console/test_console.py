@@ -258,7 +258,7 @@ def test_an_object_is_previewed_and_found_on_its_disk(page, s3, bucket):
         "the preview", lambda: page.find("pre.preview").get_property("textContent") == text, WAIT_S
     )
     page.click("Where is it?")
-    page.sees("Readable, but not without datanode node1.")
+    page.sees("with no redundancy: its only available replica is on node1.")
     page.sees("Container ")
     assert page.browser.title != "run"
     assert page.errors() == []

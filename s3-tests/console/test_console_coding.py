@@ -53,7 +53,7 @@ def test_shards_are_drawn_and_lost_ones_are_marked(browser, make_disk_server):
         return data - 2, parity, broken
 
     assert lines_to_shards() == (4, 2, 0)
-    page.sees("Readable. Any two of datanodes")
+    page.sees("Readable. Tolerates the failure of any two of")
     parity_shards = [(piece + block["local"]) % 6 for piece in (4, 5)]
     for shard in range(6):
         page.sees(f"{shard}: {'parity' if shard in parity_shards else 'data'}")
@@ -62,7 +62,7 @@ def test_shards_are_drawn_and_lost_ones_are_marked(browser, make_disk_server):
     lost = [it["node"] for it in block["replicas"] if it["shard"] in parity_shards]
     lose(server, [pathlib.Path(disk) for disk in lost])
     page.wait("the lost shards", lambda: lines_to_shards() == (4, 0, 2))
-    page.sees("Readable, but none of datanodes")
+    page.sees("with no redundancy: it needs all of")
     page.open("nodes")
     page.wait("the headline", lambda: "4 of 6 disks online." in page.find("h1").text)
     page.open("overview")

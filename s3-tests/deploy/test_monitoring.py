@@ -254,7 +254,7 @@ def check_dashboard(prometheus, s3):
         (("Objects", "A"), [1]),
         (("Stored", "A"), [MIB]),
         (("Largest buckets", "A"), [MIB]),
-        (("May fail", "A"), [2]),
+        (("Fault tolerance", "A"), [2]),
         (("Datanodes and voters that are up", "A"), [3]),
         (("Datanodes and voters that are up", "B"), [3, 3]),
     ]:

@@ -126,7 +126,7 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
     let of = bucket.map_or_else(String::new, |bucket| format!(" of bucket {bucket}"));
     let on = match requested {
         Some(requested) => format!("on {}", replicas(requested)),
-        None => "where the cluster's default says".to_owned(),
+        None => "as the cluster's default specifies".to_owned(),
     };
     let existing = match requested {
         Some(Replication::Three) if of.is_empty() => {
@@ -134,7 +134,7 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
         }
         _ => "Existing objects are unchanged.",
     };
-    context.done(&(), &format!("New objects{of} lie {on}. {existing}"))
+    context.done(&(), &format!("New objects{of} are stored {on}. {existing}"))
 }
 
 /// Hands leadership to another voter, and waits until the new leader answers.

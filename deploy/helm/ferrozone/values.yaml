@@ -33,7 +33,7 @@ tlsSecret: ""
 # The pod of the mode "server".
 server:
   storage:
-    # With three or more volumes, any one of them may fail, and a third of the space is usable.
+    # Three or more volumes tolerate the failure of any one, and a third of the space is usable.
     # With four or more, erasure coding makes that a half to two thirds.
     volumes: 1
     size: 20Gi

@@ -1,5 +1,5 @@
 // "Where is it?": from a key to its blocks, containers, datanodes and disks, with the health of
-// each replica or shard, and one sentence about what may fail. Only operators may see this.
+// each replica or shard, and one sentence about its fault tolerance. Only operators may see this.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { BlockLocation, KeyLocation, ReplicaInfo } from "./admin-api";
@@ -105,11 +105,12 @@ function redundancy({ code, replicas }: BlockRun, isUsable: (replica: ReplicaInf
 }
 
 /**
- * Says whether the object can be read, and what may fail before it cannot. The metadata survives
+ * Says whether the object can be read, and how many failures it tolerates. The metadata survives
  * the loss of `voters`, if that is known.
  */
 export function verdict(runs: BlockRun[], voters?: number): { isReadable: boolean; text: string } {
-  if (runs.length === 0) return { isReadable: true, text: "Empty, so there is nothing to lose." };
+  if (runs.length === 0)
+    return { isReadable: true, text: "This object is empty, so it has no blocks." };
   const all = runs.map((run) => redundancy(run, (replica) => !trouble(replica)));
   const { code, names, spare } = all.reduce((worst, it) => (it.spare < worst.spare ? it : worst));
 
@@ -118,12 +119,12 @@ export function verdict(runs: BlockRun[], voters?: number): { isReadable: boolea
     const answers = (replica: ReplicaInfo) => !trouble({ ...replica, is_unhealthy: false });
     const silent = runs.find((run) => redundancy(run, answers).spare < 0);
     const text = !silent
-      ? "A container with a part of it has " +
+      ? "Part of this object is in a container with " +
         (code ? "too few intact shards" : "no intact replica") +
-        ". The page Advanced lists the objects that are affected."
+        ". The Advanced page lists the affected objects."
       : silent.code
-        ? `Not readable now: a part of it needs ${silent.code.data} shards, and fewer are available.`
-        : "Not readable now: no datanode with a part of it is responding.";
+        ? `Unavailable: part of this object has fewer than the ${silent.code.data} shards it needs.`
+        : "Unavailable: all replicas of part of this object are offline.";
     return { isReadable: false, text };
   }
 
@@ -131,18 +132,21 @@ export function verdict(runs: BlockRun[], voters?: number): { isReadable: boolea
     return {
       isReadable: true,
       text: code
-        ? `Readable, but none of datanodes ${joined(names)} may fail.`
-        : `Readable, but not without datanode ${names[0]}.`,
+        ? `Readable, with no redundancy: it needs all of ${joined(names)}.`
+        : `Readable, with no redundancy: its only available replica is on ${names[0]}.`,
     };
   const areSame = all.every((it) => it.names.join() === names.join());
-  const any = `${NUMBERS[spare] ?? spare} of ${areSame ? `datanodes ${joined(names)}` : "its datanodes"}`;
+  const any = `${NUMBERS[spare] ?? spare} of ${areSame ? joined(names) : "its disks"}`;
   if (voters !== undefined && voters >= spare)
-    return { isReadable: true, text: `Readable. Any ${any} may fail.` };
+    return { isReadable: true, text: `Readable. Tolerates the failure of any ${any}.` };
   const limit =
     voters === undefined
       ? ""
-      : `, but the metadata that of ${voters === 0 ? "none" : `only ${NUMBERS[voters] ?? voters}`} of its disks`;
-  return { isReadable: true, text: `Readable. Its data survives the loss of any ${any}${limit}.` };
+      : `, but the metadata tolerates ${voters === 0 ? "no failure" : `only ${NUMBERS[voters] ?? voters}`}`;
+  return {
+    isReadable: true,
+    text: `Readable. Its data tolerates the failure of any ${any}${limit}.`,
+  };
 }
 
 export function Where({ place }: { place: Route }) {

@@ -1,5 +1,6 @@
 """A browser for the tests of websites and of the console."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -11,12 +12,12 @@ from harness.console import WAIT_S, Page
 from harness.ports import free_ports
 
 
-@pytest.fixture
-def browser(request):
+@contextlib.contextmanager
+def open_browser(is_full=False):
     webdriver = pytest.importorskip("selenium.webdriver")
     driver, chromium = shutil.which("chromedriver"), shutil.which("chromium")
     # The headless shell needs about 40 % less CPU time, but has no PDF viewer.
-    if not request.node.get_closest_marker("full_browser"):
+    if not is_full:
         chromium = shutil.which("chromium-headless-shell") or chromium
     if driver is None or chromium is None:
         advice = "install the Debian packages chromium and chromium-driver"
@@ -46,8 +47,14 @@ def browser(request):
     browser = webdriver.Chrome(options, service)
     browser.set_page_load_timeout(WAIT_S)
     browser.set_script_timeout(WAIT_S)
-    yield browser
-    browser.quit()
+    with browser:
+        yield browser
+
+
+@pytest.fixture
+def browser(request):
+    with open_browser(bool(request.node.get_closest_marker("full_browser"))) as browser:
+        yield browser
 
 
 @pytest.fixture

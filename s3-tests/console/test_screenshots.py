@@ -51,7 +51,7 @@ def take_screenshots(network, page, folder):
 
     page.open("objects?bucket=photos&key=lake.png")
     page.press("[aria-label='Thumbnails']")
-    are_loaded = "return document.images.length > 6 && [...document.images].every(it => it.complete)"
+    are_loaded = "return [...document.images].filter(it => it.naturalWidth).length > 6"
     page.wait("the pictures", lambda: page.browser.execute_script(are_loaded))
     save("objects", 860, "dark")
 

@@ -540,6 +540,22 @@ def test_the_cleanup_needs_an_intact_copy_of_unchanged_files(volume):
     assert "s3://box/third" in ours.refused_cleanup()
 
 
+def test_the_cleanup_does_not_trust_a_recovered_store_that_lacks_objects(volume, tmp_path):
+    _, ours = volume()
+    ours.start().run(f"admin backup {tmp_path / 'backup'}")
+    ours.stop()
+    recover = f"recover {' '.join(ours.words)}"
+    ours.run(f"{recover} --only {tmp_path / 'backup'} --yes")
+    ours.start()
+    wait_until("a pass", lambda: json.loads(ours.run("admin reconcile status --json"))["last_pass"])
+    ours.run(f"{recover} --confirm --yes")
+    assert "can be deleted" in ours.wait_healthy().run("purge-minio --dry-run")
+
+    # The command cannot tell this from a loss in the recovery.
+    client_of(ours).delete_object(Bucket="box", Key="small")
+    assert "lacks 1 imported version, and its metadata has been recovered" in ours.refused_cleanup()
+
+
 def test_a_killed_cleanup_continues(volume, tmp_path):
     def write(minio):
         for bucket in ("box", "padding", "zulu"):

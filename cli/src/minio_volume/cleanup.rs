@@ -1,12 +1,13 @@
 //! `ferrozone purge-minio`: frees the space of MinIO's files after an import.
 //!
 //! These files are the last copy of whatever the store lacks. An object that is absent from the
-//! store may have been deleted by a client, or never imported, and a comparison cannot tell which.
-//! So the proof has three parts:
+//! store may have been deleted by a client, never imported, or lost in a recovery, and a comparison
+//! cannot tell which. So the proof has four parts:
 //!
 //! 1. The record says that the import left no object behind.
 //! 2. MinIO's data still has the digest that it had then.
 //! 3. Every imported version that the store still lists reads back equal to the original.
+//! 4. If any version is absent, the store's metadata has never been recovered.
 //!
 //! The proof cannot be repeated once deleting has begun. So its result is first written to every
 //! drive, and a later run continues from there unless MinIO has run since. Every run requires a
@@ -108,7 +109,8 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
     if unfinished.is_none() && drives.iter().all(|drive| drive.stamp.is_none()) {
         return context.done(&json!({ "deleted": false }), "MinIO's files are already deleted.");
     }
-    require_redundancy(&context.api.call(GetStatus {}).await?, &record, &paths)?;
+    let status = context.api.call(GetStatus {}).await?;
+    require_redundancy(&status, &record, &paths)?;
 
     // Nothing is left to compare once deleting has begun.
     let (source, verification) = match unfinished {
@@ -117,6 +119,7 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
             note("comparing the store with MinIO's files, which reads all objects");
             let source = open_unchanged(&record, &paths).await?;
             let verification = read_back(&source, server).await?;
+            require_no_loss(&status, &verification)?;
             (Some(source), Some(verification))
         }
     };
@@ -269,6 +272,19 @@ fn require_redundancy(
              that, stop the server, and delete the buckets' directories and .minio.sys yourself",
             count(theirs, "disk failure"),
             tolerance.disks_without_loss
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if the absent versions may have been lost in a recovery, instead of deleted by clients.
+fn require_no_loss(status: &ClusterStatus, found: &ImportVerification) -> anyhow::Result<()> {
+    let is_recovered = status.raft_groups().any(|group| group.recovery.era_floor > 0);
+    if is_recovered && found.absent > 0 {
+        return Err(refusal(format!(
+            "the store lacks {}, and its metadata has been recovered. If the recovery lost them, \
+             {NEVER_IMPORTED}",
+            count(found.absent, "imported version")
         )));
     }
     Ok(())

@@ -242,8 +242,10 @@ function graph(name: string, runs: BlockRun[]) {
     line(block, container, run.length);
     for (const { replica, shard, pieces, reason } of holdersOf(run)) {
       const disk = replica ? `disk ${replica.datanode} ${replica.disk}` : `${container} ${shard}`;
-      const title = replica ? nameOf(replica) : `Shard ${shard}`;
-      box(disk, 3, title, replica?.disk.split("/").pop() || "disk not known", reason);
+      // On a node with several disks, a datanode is named NODE:PATH.
+      const [node, path] = replica ? nameOf(replica).split(/:(?=\/)/) : [];
+      const detail = path ?? (replica?.disk.split("/").pop() || "unknown disk");
+      box(disk, 3, node ?? `Shard ${shard}`, detail, reason);
       if (!pieces) {
         line(container, disk, run.length, reason ? "broken" : "data");
         continue;
@@ -272,8 +274,9 @@ function Drawing({ name, runs }: { name: string; runs: BlockRun[] }) {
   const area = useRef<HTMLDivElement>(null);
   const [space, setSpace] = useState(0);
   useEffect(() => {
-    const observer = new ResizeObserver(() => setSpace(area.current!.clientWidth));
-    observer.observe(area.current!);
+    const element = area.current!;
+    const observer = new ResizeObserver(() => setSpace(element.clientWidth));
+    observer.observe(element);
     return () => observer.disconnect();
   }, []);
   const isNarrow = space < WIDTH_PX_MIN;

@@ -41,6 +41,7 @@ def take_screenshots(network, page, folder):
         send("Emulation.setEmulatedMedia", {"features": features})
         size = {"width": 1280, "height": height, "deviceScaleFactor": 1, "mobile": False}
         send("Emulation.setDeviceMetricsOverride", size)
+        send("Emulation.setScrollbarsHidden", {"hidden": True})
         page.browser.execute_async_script("requestAnimationFrame(() => setTimeout(arguments[0]))")
         assert page.browser.save_screenshot(folder / f"{name}.png")
 
@@ -53,16 +54,16 @@ def take_screenshots(network, page, folder):
     page.press("[aria-label='Thumbnails']")
     are_loaded = "return [...document.images].filter(it => it.naturalWidth).length > 6"
     page.wait("the pictures", lambda: page.browser.execute_script(are_loaded))
-    save("objects", 860, "dark")
+    save("objects", 900, "dark")
 
     page.open("space?bucket=backups")
     page.sees("Scanned 24 objects")
     save("space", 740)
 
     network[NAMES[2]].kill()
-    network[NAMES[0]].sees("ferrozone status", f"{NAMES[2]} is down")
+    network[NAMES[0]].sees(f"ferrozone node show {NAMES[2]}", "DEAD")
     page.open("where?bucket=photos&key=wedding.mov")
-    page.sees(NAMES[2])
+    page.sees("Readable")
     save("where", 410)
 
 

@@ -337,7 +337,7 @@ def test_a_rejected_version_does_not_keep_newer_ones_or_settings_out(volume):
 
     _, ours = volume(1, write)
     log = ours.failed_start()
-    assert "InvalidTag" in log
+    assert "x-amz-tagging" in log and "object lock configuration: it waits" in log
     assert objects_of(ours.start(choice_in(log, "incomplete"))) == {"key": b"new"}
     found = client_of(ours).get_object_lock_configuration(Bucket="box")
     assert found["ObjectLockConfiguration"] == lock
@@ -548,7 +548,8 @@ def test_the_cleanup_does_not_trust_a_recovered_store_that_lacks_objects(volume,
     ours.run(f"{recover} --only {tmp_path / 'backup'} --yes")
     ours.start()
     wait_until("a pass", lambda: json.loads(ours.run("admin reconcile status --json"))["last_pass"])
-    ours.run(f"{recover} --confirm --yes")
+    ours.run(f"{recover} --open")
+    ours.run(f"{recover} --confirm")
     assert "can be deleted" in ours.wait_healthy().run("purge-minio --dry-run")
 
     # The command cannot tell this from a loss in the recovery.

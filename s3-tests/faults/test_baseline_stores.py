@@ -1,4 +1,4 @@
-"""Stores that version 0.4.0 wrote or upgraded open, and all that they hold reads back.
+"""Stores that earlier versions wrote or upgraded open, and all that they hold reads back.
 
 The stores are in `directories/`. CONTRIBUTING.md says how they were made. They cannot change, so
 neither can `fill` and `fill_more`.
@@ -29,6 +29,7 @@ from harness.waiting import wait_until
 pytestmark = pytest.mark.one_directory
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
+RELEASES = ["0.4.0", "0.5.0"]
 CONFIG = merged(SMALL_SIZES, {"scm": {"coding_delay": "0s"}})
 USER_KEY = ("KEPTUSERKEY000000001", "the secret of the kept user")
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
@@ -125,22 +126,28 @@ class JoinedNodes:
     def operated_by(self):
         return ["--data-dir", str(self.directory / "data" / self.hosts[0])]
 
-    def start(self):
-        peers = [f"{host}:{self.port + 2}" for host in self.hosts]
-        joining = ["--peers", ",".join(peers), "--join", "s" * 32]
-        self.processes = []
+    def launch(self, host, program):
+        peers = ",".join(f"{it}:{self.port + 2}" for it in self.hosts)
+        words = ["server", self.directory / "data" / host, "--advertise", f"{host}:{self.port + 2}"]
+        words += ["--peers", peers, "--join", "s" * 32]
         with open(self.directory / "server.log", "ab") as log:
-            for host, peer in zip(self.hosts, peers):
-                words = ["server", self.directory / "data" / host, "--advertise", peer, *joining]
-                self.processes.append(
-                    subprocess.Popen(
-                        [servers.binary(), *words], stdout=log, stderr=log, env=self.environment
-                    )
-                )
+            return subprocess.Popen([program, *words], stdout=log, stderr=log, env=self.environment)
 
+    def start(self):
+        self.processes = [self.launch(host, servers.binary()) for host in self.hosts]
+        self.wait_until_ready()
+
+    def restart(self, number, program):
+        self.processes[number].terminate()
+        assert self.processes[number].wait(60) == 0
+        self.processes[number] = self.launch(self.hosts[number], program)
+        self.wait_until_ready("caught-up")
+
+    def wait_until_ready(self, check="ready"):
         def is_ready():
             assert all(process.poll() is None for process in self.processes), self.log()[-3000:]
-            return all(servers.is_ready(f"http://{host}:{self.port + 1}") for host in self.hosts)
+            urls = (f"http://{host}:{self.port + 1}" for host in self.hosts)
+            return all(servers.is_ready(url, check) for url in urls)
 
         wait_until("all nodes", is_ready, DEADLINE_S)
 
@@ -207,8 +214,10 @@ def unpack(store, name):
     return store
 
 
-def keep(store, shape, end):
-    """Writes a store with the program under test, which must be 0.4.0."""
+def keep(store, release, shape, end):
+    """Writes a store with the binary under test, which must be that release."""
+    version = subprocess.check_output([servers.binary(), "--version"], text=True)
+    assert release in version.split()
     store.start()
     if shape == "om-groups":
         store.add_om_group()
@@ -217,7 +226,7 @@ def keep(store, shape, end):
     check(store)
 
     store.stop() if end == "stopped" else store.kill()
-    archive = DIRECTORIES / f"0.4.0-{shape}-{end}.tar.xz"
+    archive = DIRECTORIES / f"{release}-{shape}-{end}.tar.xz"
     subprocess.run(["tar", "-cSJf", archive, "-C", store.directory, "data"], check=True)
 
 
@@ -227,12 +236,13 @@ def slow(*values):
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])
 @pytest.mark.parametrize("shape", ["directory", *slow("disks", "joined", "om-groups")])
-def test_a_store_of_version_0_4_opens(make_store, make_webhook, shape, end):
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_store_of_a_release_opens(make_store, make_webhook, release, shape, end):
     store = make_store(shape, end)
     if os.environ.get("FERROZONE_KEEP_STORES"):
-        return keep(store, shape, end)
+        return keep(store, release, shape, end)
 
-    unpack(store, f"0.4.0-{shape}-{end}").start()
+    unpack(store, f"{release}-{shape}-{end}").start()
     if shape == "om-groups":
         assert [group["keys"] > 0 for group in store.wait_for_om_groups()] == [True, True]
     check(store)
@@ -242,6 +252,23 @@ def test_a_store_of_version_0_4_opens(make_store, make_webhook, shape, end):
     alt = Caller(store, ALT_ACCESS_KEY, ALT_SECRET_KEY)
     assert alt.writes("of-alt", "new", **OWNED_KEY) == (400, "KMS.NotFoundException")
     check_that_work_goes_on(store, make_webhook())
+
+
+@pytest.mark.slow
+def test_a_cluster_of_the_last_release_is_upgraded_node_by_node(make_store, make_webhook):
+    store = unpack(make_store("joined"), f"{RELEASES[-1]}-joined-stopped")
+    store.start()
+    level = lambda: json.loads(admin(store, "upgrade", "status", "--json"))["om_level"]
+    before = level()
+
+    for number in range(len(store.hosts)):
+        store.restart(number, servers.next_binary())
+        check(store)
+    assert level() == before
+
+    wait_until("the upgrade", lambda: run(store, "upgrade", "finalize").returncode == 0, DEADLINE_S)
+    check(store)
+    check_that_work_goes_on(store, make_webhook(), before + 1)
 
 
 @pytest.mark.slow
@@ -306,8 +333,8 @@ def fill_more(store):
     root.s3.put_object(Bucket="snapped", Key="owned", Body=b"owned", **OWNED_KEY)
 
 
-def check_that_work_goes_on(store, webhook):
-    assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == 6
+def check_that_work_goes_on(store, webhook, level=6):
+    assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == level
     s3 = Caller(store).s3
     (upload,) = s3.list_multipart_uploads(Bucket="kept")["Uploads"]
     named = {"Bucket": "kept", "Key": "open", "UploadId": upload["UploadId"]}

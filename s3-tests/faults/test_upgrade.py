@@ -29,7 +29,6 @@ from harness.server import (
 from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
-RELEASES = ["0.4.0"]
 NEWEST_LEVEL = 6
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
@@ -83,9 +82,6 @@ def test_a_new_store_begins_at_the_newest_level(make_server):
     server = make_server(KEPT_CONFIG).start()
     fill(client_of(server))
     server.stop()
-    if path := os.environ.get("FERROZONE_KEEP_DIRECTORY"):
-        with tarfile.open(path, "w:xz") as archive:
-            archive.add(server.data, "data")
 
     check(client_of(server.start()))
     assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
@@ -93,9 +89,8 @@ def test_a_new_store_begins_at_the_newest_level(make_server):
     assert not list(server.data.glob("before-upgrade/*"))
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server, release):
-    server = old_server(make_server, release).start()
+def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server):
+    server = old_server(make_server, "0.4.0").start()
     assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
     check(client_of(server))
     server.kill()

@@ -112,6 +112,7 @@ class JoinedNodes:
         self.hosts = [f"127.0.49.{number + 1}" for number in range(count)]
         self.endpoint, self.admin = (f"http://{self.hosts[0]}:{port + at}" for at in (0, 1))
         self.address, self.processes = (self.hosts[0], port), []
+        self.programs = dict.fromkeys(self.hosts, servers.binary())
         self.environment = {
             "FERROZONE_ROOT_USER": servers.ROOT_ACCESS_KEY,
             "FERROZONE_ROOT_PASSWORD": servers.ROOT_SECRET_KEY,
@@ -126,21 +127,23 @@ class JoinedNodes:
     def operated_by(self):
         return ["--data-dir", str(self.directory / "data" / self.hosts[0])]
 
-    def launch(self, host, program):
+    def launch(self, host):
         peers = ",".join(f"{it}:{self.port + 2}" for it in self.hosts)
         words = ["server", self.directory / "data" / host, "--advertise", f"{host}:{self.port + 2}"]
         words += ["--peers", peers, "--join", "s" * 32]
         with open(self.directory / "server.log", "ab") as log:
-            return subprocess.Popen([program, *words], stdout=log, stderr=log, env=self.environment)
+            command = [self.programs[host], *words]
+            return subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
 
     def start(self):
-        self.processes = [self.launch(host, servers.binary()) for host in self.hosts]
+        self.processes = [self.launch(host) for host in self.hosts]
         self.wait_until_ready()
 
     def restart(self, number, program):
         self.processes[number].terminate()
         assert self.processes[number].wait(60) == 0
-        self.processes[number] = self.launch(self.hosts[number], program)
+        self.programs[self.hosts[number]] = program
+        self.processes[number] = self.launch(self.hosts[number])
         self.wait_until_ready("caught-up")
 
     def wait_until_ready(self, check="ready"):

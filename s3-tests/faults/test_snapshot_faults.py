@@ -72,6 +72,10 @@ def put_apart(server, s3, bodies):
     numbers = {block["container"] for block in blocks}
     for number in numbers:
         admin(server, "container", "close", str(number))
+
+    # Until a container is sealed, it still accepts the next objects.
+    closed = lambda: {it["container"] for it in containers(server) if it["state"] == "Closed"}
+    wait_until("closed containers", lambda: numbers <= closed(), DEADLINE_S)
     return numbers
 
 

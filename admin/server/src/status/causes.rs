@@ -23,7 +23,7 @@ use wire::cluster::node::{LivenessInfo, NodeInfo, NodeState};
 use wire::host::HostPort;
 use wire::scm::operator::DatanodeInfo;
 
-use super::disks::name_of;
+use super::disks::{full_disk, name_of};
 use super::outlook;
 use crate::status::wording::{critical, duration, list, plural, warning};
 
@@ -419,8 +419,13 @@ impl Grouping<'_> {
                 }
             };
 
+        // "Out of space" also names disks that are below `admin.disk_full_percent`.
+        let is_named = |disk: &str| {
+            problem.code == StoreFull
+                && status.datanodes.iter().any(|it| it.node == disk && full_disk(it).is_some())
+        };
         // Metadata on another disk is another problem. The only replica of a single server has no name.
-        let is_explained = |disk: &str| disk.is_empty() || names.contains(disk);
+        let is_explained = |disk: &str| disk.is_empty() || names.contains(disk) || is_named(disk);
         consequences.extend(self.take(|report| {
             let Some(group) = status.raft_groups().find(|it| it.group == report.subject) else {
                 return false;

@@ -216,7 +216,7 @@ pub(super) fn write_problems(status: &ClusterStatus, space_advice: &str) -> Vec<
 }
 
 /// Returns `n1:/d1 has 20 MiB left` if the datanode's disk works and is nearly full.
-fn full_disk(datanode: &DatanodeInfo) -> Option<String> {
+pub(super) fn full_disk(datanode: &DatanodeInfo) -> Option<String> {
     let disk = datanode.disks.iter().find(|disk| !disk.is_failed)?;
     is_fuller(disk, FULL_PERCENT)
         .then(|| format!("{} has {} left", label(datanode, disk), size(disk.available_bytes)))

@@ -505,6 +505,25 @@ fn full_disks_are_one_problem() {
 }
 
 #[test]
+fn a_full_store_explains_the_metadata_on_its_full_disks_whatever_the_threshold() {
+    let mut status = Scenario::of("abc").status;
+    let disk = &mut status.datanodes[0].disks[0];
+    disk.available_bytes = disk.capacity_bytes / 20;
+    status.scm.as_mut().unwrap().without_room = vec![Replication::Three];
+
+    let codes = |metadata_disk: &str| {
+        let (mut status, paused) = (status.clone(), BTreeSet::new());
+        let voter = &mut status.om_group.as_mut().unwrap().members[0];
+        (voter.member.node, voter.is_full) = (metadata_disk.to_owned(), true);
+        let mut status = diagnose(status, &paused, 0, 100);
+        causes::group(&mut status, &causes::Probes::new(), &paused);
+        Vec::from_iter(status.problems.iter().map(|it| it.code))
+    };
+    assert_eq!(codes("a:/d1"), [ProblemCode::StoreFull]);
+    assert_eq!(codes("a:/d2"), [ProblemCode::StoreFull, ProblemCode::VoterFull]);
+}
+
+#[test]
 fn usable_space_does_not_rise_when_a_node_fails() {
     let mut scenario = Scenario::of("abc");
     scenario.status.datanodes[4..].iter_mut().for_each(|it| it.disks[0].available_bytes = 1 << 30);

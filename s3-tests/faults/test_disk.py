@@ -241,10 +241,10 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
                 refusal["Code"] == "ServiceUnavailable" and "disks are full" in refusal["Message"]
             ), refusal
 
-        full = wait_until(
-            "status says so", lambda: [p for p in problems(server) if p["severity"] == "critical"]
+        [full] = wait_until(
+            "status says so", lambda: [p for p in problems(server) if p["code"] == "store_full"]
         )
-        assert "full" in full[0]["what"] and "delete objects" in full[0]["action"], full
+        assert full["severity"] == "critical" and "delete objects" in full["action"], full
 
         for key in stored:
             s3.delete_object(Bucket="box", Key=key)

@@ -93,10 +93,12 @@ fn lost_meta_node_is_replaced() {
         wait_until("the new voter", || (cluster.voters(&first, group) == expected).then_some(()));
     }
 
-    // If the object began with two replicas, the founder may still have the only one.
-    wait_until("a replica on a remaining node", || {
+    // If the object began with two replicas, the founder may still have the only complete one. The
+    // list also has replicas that are still being copied from it.
+    wait_until("a complete replica on a remaining node", || {
         let located = cluster.run(&first, "admin where s3://photos/a").good();
-        (located.contains(&second) || located.contains(&new)).then_some(())
+        let mut complete = located.lines().filter(|line| line.trim_end().ends_with(" good"));
+        complete.any(|line| line.contains(&second) || line.contains(&new)).then_some(())
     });
 
     // The new node and the second are a majority, and admit a datanode without the founder.

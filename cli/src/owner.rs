@@ -22,6 +22,15 @@ pub(crate) struct Owner {
     gid: u32,
 }
 
+/// A user's entry in `/etc/passwd`.
+struct Account {
+    name: String,
+    /// The primary group.
+    gid: u32,
+    /// The server keeps notes about its disks below this directory.
+    home: PathBuf,
+}
+
 pub(crate) fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
@@ -49,6 +58,26 @@ impl Owner {
     pub(crate) fn of_directories(directories: &[PathBuf]) -> Option<Self> {
         let mut owners = directories.iter().filter_map(|directory| Self::of(directory));
         Self::of_store(directories).or_else(|| owners.find(|owner| !owner.is_root()))
+    }
+
+    /// Returns the user as whom a server under `sudo` must run.
+    ///
+    /// A compromised service could delete the file that [`Self::of_store`] looks for, or its whole
+    /// directory, and plant symbolic links for root to follow. So the owner of any part of a path
+    /// counts too, unless that is the user who ran `sudo` and thus has root's rights anyway.
+    pub(crate) fn of_server_under_sudo(directories: &[PathBuf]) -> Option<Self> {
+        let invoker = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+        let other_user_in = |path: PathBuf| {
+            let parts = path.ancestors().filter_map(|part| part.symlink_metadata().ok());
+            parts.map(Self::from).find(|owner| !owner.is_root() && Some(owner.uid) != invoker)
+        };
+        let spellings = |path: &PathBuf| [std::path::absolute(path), path.canonicalize()];
+
+        Self::of_store(directories).or_else(|| {
+            let owner = directories.iter().flat_map(spellings).flatten().find_map(other_user_in)?;
+            // After `chown USER DIR`, the directory still has root's group.
+            Some(Self { gid: owner.account().map_or(owner.gid, |account| account.gid), ..owner })
+        })
     }
 
     pub(crate) const fn is_root(self) -> bool {
@@ -88,7 +117,10 @@ impl Owner {
         if !is_root() || self.is_root() {
             return Ok(());
         }
-        let (name, home) = self.account().unwrap_or_else(|| (format!("#{}", self.uid), "/".into()));
+        let (name, home) = match self.account() {
+            Some(Account { name, home, .. }) => (name, home),
+            None => (format!("#{}", self.uid), "/".into()),
+        };
         crate::output::note(&format!("running as user {name}, who owns the store"));
 
         // The last path works even if that user cannot search the binary's directory.
@@ -102,12 +134,11 @@ impl Owner {
         Err(anyhow!(error).context(format!("run as user {name}; nothing was changed")))
     }
 
-    /// Returns the user's name and home directory, in which the server keeps notes about its disks.
-    fn account(self) -> Option<(String, PathBuf)> {
+    fn account(self) -> Option<Account> {
         let accounts = std::fs::read_to_string("/etc/passwd").ok()?;
         accounts.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
-            [name, _, uid, _, _, home, ..] if uid.parse() == Ok(self.uid) => {
-                Some((name.to_owned(), home.into()))
+            [name, _, uid, gid, _, home, ..] if uid.parse() == Ok(self.uid) => {
+                Some(Account { name: name.to_owned(), gid: gid.parse().ok()?, home: home.into() })
             }
             _ => None,
         })

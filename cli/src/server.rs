@@ -125,7 +125,7 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let config = configure(&args, store.as_ref()).context(SetupError)?;
     // Root's own server, as in a container, may need root's secrets and ports.
     if std::env::var_os("SUDO_USER").is_some() {
-        switch_to_owner(config.all_disks(), Owner::of_store).context(SetupError)?;
+        switch_to_owner(config.all_disks(), Owner::of_server_under_sudo).context(SetupError)?;
     }
     start_logging(&config)?;
     let place = if config.is_minio() { "here" } else { "outside the drop-in mode" };

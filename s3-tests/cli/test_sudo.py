@@ -95,3 +95,34 @@ def test_root_recovers_and_starts_a_store(users):
     assert files_of_root(root.home, "data") == []
     service.launch(line).banner()
     assert root("ferrozone cat s3://box/a") == "hello\n"
+
+
+@pytest.mark.parametrize("attack", ["rm data/endpoints.json", "rm -r data"])
+def test_the_service_cannot_keep_a_server_under_sudo_running_as_root(users, attack):
+    service, root = users
+    line = f"ferrozone server data {PORTS}"
+    service.launch(line).banner()
+    service.kill()
+    service(attack)
+    root("chgrp root . $(ls -d data 2>/dev/null)")
+
+    root.launch(line).banner()
+    root.kill()
+    assert files_of_root(root.home, "data") == []
+    assert (root.home / "data/endpoints.json").stat().st_gid != 0
+
+
+def test_a_server_under_sudo_does_not_follow_the_services_link_as_root(users):
+    service, root = users
+    with tempfile.TemporaryDirectory() as directory_of_root:
+        service(f"ln -s {directory_of_root} data")
+        assert "running as user nobody" in root(f"ferrozone server data {PORTS}", code=78)
+        assert os.listdir(directory_of_root) == []
+
+
+def test_a_server_under_sudo_stays_root_in_the_callers_own_directory(users):
+    service, root = users
+    service("mkdir data")
+    root.where["env"] |= {"SUDO_UID": str(pwd.getpwnam("nobody").pw_uid), "HOME": str(root.home)}
+    root.launch(f"ferrozone server data {PORTS}").banner()
+    assert root.home / "data/endpoints.json" in files_of_root(root.home, "data")

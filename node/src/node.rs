@@ -134,8 +134,9 @@ impl Node {
         let (discovered, cluster) =
             discover(&mut config, &identity, continue_alone).await.context(SetupError)?;
         config.buckets.extend(config.directory_buckets());
+        let cluster_key = cluster.key().context(SetupError)?;
         let (root, root_key_purpose, root_origin) =
-            RootKeyFile::establish(&config, is_alone, discovered.has_replicas())
+            RootKeyFile::establish(&config, &cluster_key, is_alone, discovered.has_replicas())
                 .context(SetupError)?;
 
         let web_identity = WebIdentity::open(&config).context(SetupError)?;

@@ -85,6 +85,16 @@ impl ClusterKey {
         accepted.any(|secret| self.keyed(&secret, purpose, parts).verify_slice(mac).is_ok())
     }
 
+    /// Returns what [`Self::mac`] returns or has returned with each secret that this node knows.
+    /// This recognizes stored values. It must not authenticate a peer, because it includes retired
+    /// secrets.
+    pub fn macs_with_all_secrets(&self, purpose: &str, parts: &[&[u8]]) -> Vec<[u8; SECRET_BYTES]> {
+        let ring = self.ring();
+        let secrets = std::iter::once(&ring.current).chain(&ring.next).chain(&ring.former);
+        let mac = |secret: &[u8; SECRET_BYTES]| self.keyed(secret, purpose, parts).finalize();
+        secrets.map(|secret| mac(secret).into_bytes().into()).collect()
+    }
+
     fn keyed(&self, secret: &[u8], purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
         let mut mac =
             Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes keys of any length");

@@ -17,6 +17,7 @@
 use rpc::service::CallError;
 use store::ReadView;
 use wire::cluster::upgrade::FeatureLevel;
+use wire::cluster_key::ClusterKey;
 use wire::om::{KeyOrigin, Rejection, RootKey, RootKeyPurpose, Secret, SyncRootKey, UserInfo};
 use wire::status::{Failure, Status};
 
@@ -84,7 +85,8 @@ impl Om {
         request: &SyncRootKey,
     ) -> Result<(RootKey, Option<SetRootKey>), CallError> {
         let stored = self.root_key(view).map_err(|error| self.state_error(error))?;
-        let newest = merge(stored.as_ref(), &request.key, request.purpose, wire::clock::now_ms());
+        let (cluster_key, now_ms) = (&self.config().cluster_key, wire::clock::now_ms());
+        let newest = merge(stored.as_ref(), &request.key, request.purpose, cluster_key, now_ms);
 
         let RootKey { access_key, secret_key, generation, former } = newest.clone();
         let key = self.put_root_command(view, &request.user, &access_key, &secret_key)?;
@@ -162,13 +164,13 @@ fn merge(
     stored: Option<&StoredKey>,
     given: &RootKey,
     purpose: RootKeyPurpose,
+    cluster_key: &ClusterKey,
     now_ms: u64,
 ) -> RootKey {
     // An attacker who once had the cluster key could otherwise leave a history so large that no
     // later change of the credentials fits in a command.
-    let digest_length = given.digest().len();
     let recent = &given.former[given.former.len().saturating_sub(FORMER_MAX)..];
-    let history = recent.iter().filter(|digest| digest.len() == digest_length).cloned();
+    let history = recent.iter().filter(|digest| digest.len() == RootKey::DIGEST_LENGTH).cloned();
 
     let Some(StoredKey { key: stored, is_legacy_backup }) = stored else {
         let generation = given.generation.max(now_ms);
@@ -182,21 +184,23 @@ fn merge(
         RootKeyPurpose::Force => true,
         // A single server may have returned to a former password.
         RootKeyPurpose::Copy
-            if given.supersedes(stored) && given.generation > stored.generation =>
+            if given.supersedes(stored, cluster_key) && given.generation > stored.generation =>
         {
             true
         }
-        _ if stored.supersedes(given) => false,
+        _ if stored.supersedes(given, cluster_key) => false,
         RootKeyPurpose::Change => true,
         RootKeyPurpose::Copy => {
-            given.supersedes(stored) || given.generation > stored.generation || *is_legacy_backup
+            given.supersedes(stored, cluster_key)
+                || given.generation > stored.generation
+                || *is_legacy_backup
         }
     };
     // Such a copy is probably newer than the backup, but it may be from a node that was offline.
     if replaces
         && purpose == RootKeyPurpose::Copy
         && given.generation == 0
-        && !given.supersedes(stored)
+        && !given.supersedes(stored, cluster_key)
     {
         let generation = PROVISIONAL_GENERATION;
         return RootKey { generation, former: history.collect(), ..given.clone() };
@@ -213,13 +217,13 @@ fn merge(
 
     // The node may remember changes that a recovery has lost.
     let mut former = stored.former.clone();
-    for digest in history.chain(replaces.then(|| stored.digest())) {
+    for digest in history.chain(replaces.then(|| stored.digest(cluster_key))) {
         if !former.contains(&digest) {
             former.push(digest);
         }
     }
-    let own = winner.digest();
-    former.retain(|digest| *digest != own);
+    let own = winner.all_digests(cluster_key);
+    former.retain(|digest| !own.contains(digest));
     former.drain(..former.len().saturating_sub(FORMER_MAX));
     RootKey { generation, former, ..winner.clone() }
 }
@@ -227,8 +231,14 @@ fn merge(
 #[cfg(test)]
 mod tests {
     use RootKeyPurpose::{Change, Copy, Force};
+    use wire::cluster_key::KeyRing;
+    use wire::ids::ClusterId;
 
     use super::*;
+
+    fn cluster_key() -> ClusterKey {
+        ClusterKey::new(ClusterId::default(), [1; 32])
+    }
 
     fn password(text: &str) -> RootKey {
         RootKey::new("root".to_owned(), Secret(text.to_owned()))
@@ -236,12 +246,12 @@ mod tests {
 
     fn after(stored: &RootKey, given: &RootKey, purpose: RootKeyPurpose, now_ms: u64) -> RootKey {
         let stored = StoredKey { key: stored.clone(), is_legacy_backup: false };
-        merge(Some(&stored), given, purpose, now_ms)
+        merge(Some(&stored), given, purpose, &cluster_key(), now_ms)
     }
 
     /// Returns the credentials after each of three changes.
     fn history() -> [RootKey; 3] {
-        let first = merge(None, &password("a"), Change, 100);
+        let first = merge(None, &password("a"), Change, &cluster_key(), 100);
         let second = after(&first, &password("b"), Change, 200);
         let third = after(&second, &password("c"), Change, 300);
         [first, second, third]
@@ -255,8 +265,10 @@ mod tests {
             assert_eq!(after(&third, &old, Change, 400), third);
 
             let forced = after(&third, &old, Force, 400);
-            assert!(forced.secret_key == old.secret_key && forced.supersedes(&third));
-            assert!(!forced.supersedes(&old));
+            assert!(
+                forced.secret_key == old.secret_key && forced.supersedes(&third, &cluster_key())
+            );
+            assert!(!forced.supersedes(&old, &cluster_key()));
         }
         assert_eq!(after(&third, &password("placeholder"), Copy, 400), third);
     }
@@ -288,7 +300,7 @@ mod tests {
     {
         let present = after(&password("c"), &password("c"), Copy, 100);
         let backup = StoredKey { key: password("c"), is_legacy_backup: true };
-        let outdated = merge(Some(&backup), &password("z"), Copy, 200);
+        let outdated = merge(Some(&backup), &password("z"), Copy, &cluster_key(), 200);
         let om = after(&outdated, &outdated, Copy, 300);
 
         let om = after(&om, &present, Copy, 400);
@@ -304,12 +316,27 @@ mod tests {
     }
 
     #[test]
+    fn the_history_needs_the_cluster_key_and_survives_its_rotation() {
+        let [first, _, third] = history();
+        let guessed = ClusterKey::new(ClusterId::default(), [2; 32]);
+        assert!(!third.supersedes(&first, &guessed));
+
+        let ring = KeyRing { current: [2; 32], former: vec![[1; 32]], ..KeyRing::default() };
+        let rotated = ClusterKey::with_ring(ClusterId::default(), ring);
+        let stored = StoredKey { key: third.clone(), is_legacy_backup: false };
+        assert_eq!(merge(Some(&stored), &first, Change, &rotated, 400), third);
+
+        let forced = merge(Some(&stored), &first, Force, &rotated, 400);
+        assert!(forced.supersedes(&third, &rotated) && !forced.supersedes(&first, &rotated));
+    }
+
+    #[test]
     fn the_history_is_bounded() {
         let change =
             |om: RootKey, number: u64| after(&om, &password(&number.to_string()), Change, 0);
         let last = (1..200).fold(password("0"), change);
         assert_eq!((last.generation, last.former.len()), (199, FORMER_MAX));
-        assert!(last.supersedes(&password("198")));
+        assert!(last.supersedes(&password("198"), &cluster_key()));
     }
 
     #[test]
@@ -317,6 +344,6 @@ mod tests {
         let [.., third] = history();
         let hostile = RootKey { former: vec!["x".repeat(1000)], ..third.clone() };
         assert_eq!(after(&third, &hostile, Copy, 400), third);
-        assert!(merge(None, &hostile, Copy, 400).former.is_empty());
+        assert!(merge(None, &hostile, Copy, &cluster_key(), 400).former.is_empty());
     }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use platform::fs;
 use serde::{Deserialize, Serialize};
-use wire::cluster_key::body_digest;
+use wire::cluster_key::{ClusterKey, body_digest};
 use wire::om::{RootKey, RootKeyPurpose, Secret};
 
 use crate::config::Config;
@@ -139,6 +139,7 @@ impl RootKeyFile {
     /// Returns the credentials with which a node starts. `has_store` is false at its first start.
     pub(crate) fn establish(
         config: &Config,
+        cluster_key: &ClusterKey,
         is_alone: bool,
         has_store: bool,
     ) -> anyhow::Result<(Self, RootKeyPurpose, CredentialsOrigin)> {
@@ -154,7 +155,8 @@ impl RootKeyFile {
         if config.advertise.is_some() {
             match (read_json::<Self>(&file)?, Credentials::given(environment)?.map(of)) {
                 (Some(kept), Some(mut given))
-                    if kept.given_digest != given_digest && !kept.key.supersedes(&given.key) =>
+                    if kept.given_digest != given_digest
+                        && !kept.key.supersedes(&given.key, cluster_key) =>
                 {
                     // Pass the key's history along, because OM may have lost it in a recovery.
                     (given.key.generation, given.key.former) =

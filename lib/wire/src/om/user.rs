@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::PolicyDialect;
 use crate::clock::UnixMs;
+use crate::cluster_key::ClusterKey;
 use crate::secret::Secret;
 
 /// A canonical user id, as in `<Owner><ID>`.
@@ -75,21 +76,39 @@ pub struct RootKey {
 }
 
 impl RootKey {
+    /// The number of characters in a [digest](Self::digest).
+    pub const DIGEST_LENGTH: usize = 16;
+    const DIGEST_PURPOSE: &str = "former root key";
+
     /// Returns credentials without a history.
     pub fn new(access_key: String, secret_key: Secret) -> Self {
         Self { access_key, secret_key, generation: 0, former: Vec::new() }
     }
 
-    /// Returns 16 hexadecimal digits that identify the access key and the secret.
-    pub fn digest(&self) -> String {
-        let text = ["former root key", &self.access_key, &self.secret_key.0].join("\0");
-        let digest = crate::cluster_key::body_digest(text.as_bytes());
-        digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    /// Returns [`Self::DIGEST_LENGTH`] hexadecimal digits that identify the access key and the
+    /// secret. They are an HMAC, so that a backup of the metadata is not enough to guess a weak
+    /// password offline.
+    pub fn digest(&self, cluster_key: &ClusterKey) -> String {
+        Self::shorten(&cluster_key.mac(Self::DIGEST_PURPOSE, &self.digest_input()))
+    }
+
+    /// Returns the digests that these credentials have had under all known cluster keys.
+    pub fn all_digests(&self, cluster_key: &ClusterKey) -> Vec<String> {
+        let macs = cluster_key.macs_with_all_secrets(Self::DIGEST_PURPOSE, &self.digest_input());
+        macs.iter().map(|mac| Self::shorten(mac)).collect()
     }
 
     /// Returns whether these credentials have superseded `other`.
-    pub fn supersedes(&self, other: &Self) -> bool {
-        self.former.contains(&other.digest())
+    pub fn supersedes(&self, other: &Self, cluster_key: &ClusterKey) -> bool {
+        other.all_digests(cluster_key).iter().any(|digest| self.former.contains(digest))
+    }
+
+    fn digest_input(&self) -> [&[u8]; 2] {
+        [self.access_key.as_bytes(), self.secret_key.0.as_bytes()]
+    }
+
+    fn shorten(mac: &[u8]) -> String {
+        mac[..Self::DIGEST_LENGTH / 2].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 

@@ -91,6 +91,17 @@ def test_expiry(raw, s3, bucket, expires, age_s, codes):
     assert answer.status in (400, 403) and answer.code in codes, answer
 
 
+def test_a_version_2_url_enforces_its_checksum(raw, server, s3, bucket):
+    parameters = {"Bucket": bucket, "Key": "k", "ChecksumCRC32": "rfPzYw=="}
+    signer = client_of(server, signature_version="s3")
+    target = target_of(signer.generate_presigned_url("put_object", Params=parameters))
+    assert "x-amz-checksum-crc32=" in target
+
+    assert fetch(raw, "PUT", target, b"other data").code == "BadDigest"
+    assert fetch(raw, "PUT", target, b"data").status == 200
+    assert body_of(s3, bucket, "k") == b"data"
+
+
 def test_an_expired_version_2_url_is_refused(raw, server, s3, bucket):
     signer = client_of(server, signature_version="s3")
     url = signer.generate_presigned_url(

@@ -60,8 +60,9 @@ const SIGNATURE_PARAMETERS: [&str; 8] = [
 ];
 
 /// Parameters that are not headers on AWS. The JavaScript SDK adds the checksum of an empty body to
-/// every upload URL. Only UploadPart looks at them, unless the URL lists them as signed headers.
-const IGNORED_PREFIXES: [&str; 2] = ["x-amz-checksum-", "x-amz-sdk-"];
+/// every upload URL. Only UploadPart looks at them, unless the URL signs them as headers.
+const IGNORED_PREFIXES: [&str; 2] = [CHECKSUM_PREFIX, "x-amz-sdk-"];
+const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
 
 /// Headers that browsers send on their own, so a page cannot always send the value in the URL. The
 /// header takes precedence.
@@ -136,8 +137,12 @@ pub(crate) fn with_query_headers(
             ));
         };
 
+        // Version 2 signs a header and a parameter alike, so the holder of a URL could otherwise
+        // evade a signed checksum by moving it into the query.
+        let is_signed =
+            |name: &str| (is_v2 && name.starts_with(CHECKSUM_PREFIX)) || signed.contains(name);
         let is_ignored = |name: &str| {
-            IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !signed.contains(name)
+            IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && !is_signed(name)
         };
         if SIGNATURE_PARAMETERS.contains(&name.as_str()) || is_ignored(name.as_str()) {
             continue;

@@ -1,5 +1,6 @@
 """The drop-in mode accepts the requests that MinIO accepts and AWS does not."""
 
+import json
 import pathlib
 import urllib.parse
 
@@ -43,6 +44,12 @@ def ours(tmp_path_factory):
         yield Caller(server.start())
     finally:
         server.end()
+
+
+def make_public(root, bucket):
+    statement = allow("s3:GetObject", s3_arn(f"{bucket}/*")) | {"Principal": "*"}
+    policy = {"Version": "2012-10-17", "Statement": [statement]}
+    root.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
 
 
 def delete_objects(raw, bucket, *entries):
@@ -265,6 +272,17 @@ def test_veeam_learns_the_quota_only_with_permission(ours):
 
     ours.set_policy(user, allow("s3:PutObject"))
     assert user.reads(bucket, key) == DENIED
+
+
+def test_a_public_bucket_does_not_publish_the_capacity(ours):
+    bucket, raw = ours.new_bucket(), Raw(ours.server.address)
+    make_public(ours, bucket)
+
+    def status(key):
+        return raw.send("GET", f"/{bucket}/{key}", [("Host", raw.host)]).status
+
+    assert status("k") == 200
+    assert status(f"{VEEAM}/capacity.xml") in (403, 404)
 
 
 @pytest.mark.slow

@@ -3,7 +3,8 @@
 //! appear in listings.
 //!
 //! They are returned only when a read would otherwise fail with `NoSuchKey`. So the caller needs
-//! read permission for their keys, and a real object with the same key takes precedence.
+//! read permission for their keys, and a real object with the same key takes precedence. Anonymous
+//! readers of a public bucket do not get the capacity.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -37,7 +38,9 @@ pub(crate) async fn replace_missing(context: &RequestContext, error: S3Error) ->
     };
     let document = match context.key()?.as_str().strip_prefix(FOLDER) {
         Some("system.xml") => system_info(),
-        Some("capacity.xml") => Box::pin(capacity_info(context, mode)).await?,
+        Some("capacity.xml") if context.caller.identity().is_some() => {
+            Box::pin(capacity_info(context, mode)).await?
+        }
         _ => return Err(error),
     };
     Ok(as_object(context, document))

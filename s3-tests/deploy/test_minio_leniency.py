@@ -2,7 +2,9 @@
 
 import json
 import pathlib
+import re
 import urllib.parse
+import urllib.request
 
 import pytest
 
@@ -47,8 +49,8 @@ def ours(tmp_path_factory):
 
 
 def make_public(root, bucket):
-    statement = allow("s3:GetObject", s3_arn(f"{bucket}/*")) | {"Principal": "*"}
-    policy = {"Version": "2012-10-17", "Statement": [statement]}
+    grants = allow("s3:GetObject", s3_arn(f"{bucket}/*")), allow("s3:ListBucket", s3_arn(bucket))
+    policy = {"Version": "2012-10-17", "Statement": [it | {"Principal": "*"} for it in grants]}
     root.s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
 
 
@@ -95,6 +97,32 @@ def test_policies_judge_the_key_without_its_slash(ours):
     assert user.reads(bucket, "/k") == DENIED
     answer = user.s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "/k"}]})
     assert answer["Errors"][0]["Code"] == "AccessDenied"
+
+
+def test_denied_deletions_cause_no_lookups(ours):
+    bucket, raw = ours.new_bucket(), Raw(ours.server.address)
+    make_public(ours, bucket)
+    as_own_client = dict(headers=[("User-Agent", "ferrozone")], body=b"x")
+    assert raw.request("PUT", f"/{bucket}//literal", **as_own_client).status == 200
+
+    def lookups():
+        text = urllib.request.urlopen(f"{ours.server.admin}/metrics").read().decode()
+        return int(re.search(r'meta_requests_total\{call="LookupKey"\} (\d+)', text)[1])
+
+    def errors(user, keys):
+        objects = [{"Key": key} for key in keys]
+        reply = user.s3.delete_objects(Bucket=bucket, Delete={"Objects": objects})
+        return [(error["Key"], error["Code"]) for error in reply.get("Errors", [])]
+
+    keys, user = [f"/{number}" for number in range(1000)], ours.new_user(allow("s3:GetObject"))
+    before = lookups()
+    assert errors(user, keys) == [(key, "AccessDenied") for key in keys]
+    assert lookups() == before
+
+    # Permission for the key that is really meant is enough.
+    ours.set_policy(user, allow("s3:DeleteObject", s3_arn(f"{bucket}/k")))
+    assert errors(user, ["/literal", "/k"]) == [("/literal", "AccessDenied")]
+    assert keys_of(ours.s3, bucket) == ["/literal"] and lookups() > before
 
 
 def test_a_literal_key_cannot_shadow_a_denied_one(ours):
@@ -281,8 +309,8 @@ def test_a_public_bucket_does_not_publish_the_capacity(ours):
     def status(key):
         return raw.send("GET", f"/{bucket}/{key}", [("Host", raw.host)]).status
 
-    assert status("k") == 200
-    assert status(f"{VEEAM}/capacity.xml") in (403, 404)
+    assert status(f"{VEEAM}/system.xml") == 200
+    assert status(f"{VEEAM}/capacity.xml") == 404
 
 
 @pytest.mark.slow

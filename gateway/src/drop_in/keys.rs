@@ -14,9 +14,12 @@ use http::Method;
 use rpc::service::CallError;
 use wire::ids::WriteId;
 use wire::names::{BucketName, KeyName};
-use wire::om::{BucketInfo, BucketRef, GetUpload, ListVersions, LookupKey, Rejection, VersionItem};
+use wire::om::{
+    BucketInfo, BucketRef, GetUpload, ListVersions, LookupKey, Rejection, VersionItem,
+    WriteCondition,
+};
 
-use crate::access::permission::{Attempt, AuthorizedBucket};
+use crate::access::permission::{Attempt, AuthorizedBucket, denials_of_keys};
 use crate::access::request::RequestContext;
 use crate::drop_in::is_own_client;
 use crate::protocol::error::S3Error;
@@ -68,13 +71,20 @@ pub(crate) async fn resolve_form(
     Ok(find_trimmed(context, context.bucket_name()?, &key, None).await?.unwrap_or(key))
 }
 
+/// An entry of DeleteObjects: its key and condition or the reason why it fails, and its version id.
+pub(crate) type ListEntry<'a> =
+    (&'a mut Result<(KeyName, WriteCondition), S3Error>, Option<&'a str>);
+
 /// Resolves the keys of DeleteObjects. Usually one call to OM shows that no literal key is in use.
+///
+/// Otherwise each key needs a lookup. An entry that is denied both with and without its slashes
+/// fails immediately, so that a caller without permission cannot cause a thousand lookups.
 pub(crate) async fn resolve_list(
     context: &RequestContext,
-    mut keys: Vec<&mut KeyName>,
+    mut entries: Vec<ListEntry<'_>>,
 ) -> Result<(), S3Error> {
-    keys.retain(|key| trimmed(context, key).is_some());
-    if keys.is_empty() || is_own_client(context) {
+    entries.retain(|(target, _)| matches!(target, Ok((key, _)) if trimmed(context, key).is_some()));
+    if entries.is_empty() || is_own_client(context) {
         return Ok(());
     }
 
@@ -82,13 +92,40 @@ pub(crate) async fn resolve_list(
         Ok(first_version(context, attempt, bucket.reference, "/").await?)
     };
     let has_literal_keys = context.with_early_permission(list).await?.is_some();
-    for key in keys {
+    if has_literal_keys {
+        fail_denied(context, &mut entries).await?;
+    }
+
+    for (key, _) in entries.into_iter().filter_map(|(target, _)| target.as_mut().ok()) {
         let resolved = match has_literal_keys {
             true => find_trimmed(context, context.bucket_name()?, key, None).await?,
             false => trimmed(context, key),
         };
         if let Some(resolved) = resolved {
             *key = resolved;
+        }
+    }
+    Ok(())
+}
+
+/// Fails the entries that are denied however their keys are resolved. None may have failed before.
+async fn fail_denied(
+    context: &RequestContext,
+    entries: &mut [ListEntry<'_>],
+) -> Result<(), S3Error> {
+    let listed = |spell: fn(&str) -> &str| {
+        Vec::from_iter(entries.iter().filter_map(|(target, version)| {
+            let (key, condition) = target.as_ref().ok()?;
+            Some((spell(key.as_str()), *version, condition))
+        }))
+    };
+    let (literal, without_slashes) = (listed(|key| key), listed(|key| key.trim_start_matches('/')));
+    let literal = denials_of_keys(context, &literal).await?;
+    let without_slashes = denials_of_keys(context, &without_slashes).await?;
+
+    for ((target, _), denials) in entries.iter_mut().zip(literal.into_iter().zip(without_slashes)) {
+        if let (Some(_), Some(denial)) = denials {
+            **target = Err(denial);
         }
     }
     Ok(())

@@ -174,8 +174,8 @@ pub(crate) async fn delete_objects(
         entry.version = drop_in::version_id(&context.gateway.config, entry.version.take());
     }
     // The response repeats each key as it was sent, and so does not reveal which keys exist.
-    let keys = entries.iter_mut().filter_map(|entry| Some(&mut entry.target.as_mut().ok()?.0));
-    Box::pin(drop_in::keys::resolve_list(context, keys.collect())).await?;
+    let targets = entries.iter_mut().map(|entry| (&mut entry.target, entry.version.as_deref()));
+    Box::pin(drop_in::keys::resolve_list(context, targets.collect())).await?;
 
     let bucket = context.fresh_bucket().await?;
     if bucket.info.settings.documents.contains(&LOGGING) {

@@ -32,7 +32,7 @@ mod resource;
 mod retry;
 
 pub(crate) use error::AttemptError;
-pub(crate) use object::authorize_keys;
+pub(crate) use object::{authorize_keys, denials_of_keys};
 pub(super) use resource::object_of;
 pub(crate) use resource::{AccessResource, AuthorizedBucket, AuthorizedObject};
 pub(crate) use retry::Attempt;

@@ -86,17 +86,7 @@ pub(crate) async fn authorize_keys(
     mut bucket: AuthorizedBucket,
     keys: &[ListedKey<'_>],
 ) -> Result<(AuthorizedBucket, Vec<Result<Option<AuthorizedObject>, S3Error>>), AttemptError> {
-    let mut verdicts = evaluate_keys(context, &mut bucket, keys).await;
-    if verdicts.iter().any(Result::is_err) {
-        // The cached configuration may be outdated.
-        bucket = context.fresh_bucket().await?;
-        verdicts = evaluate_keys(context, &mut bucket, keys).await;
-        if verdicts.iter().any(Result::is_err)
-            && !is_same_user(&context.gateway, &context.caller).await?
-        {
-            return Err(S3Error::access_key_moved().into());
-        }
-    }
+    let verdicts = evaluate_keys_with_refresh(context, &mut bucket, keys).await?;
 
     let mut permitted = Vec::with_capacity(keys.len());
     for (key, verdict) in keys.iter().zip(verdicts) {
@@ -120,6 +110,42 @@ pub(crate) async fn authorize_keys(
         });
     }
     Ok((bucket, permitted))
+}
+
+/// Returns the denial of each key that is denied whatever its object is. It looks up no object.
+pub(crate) async fn denials_of_keys(
+    context: &RequestContext,
+    keys: &[ListedKey<'_>],
+) -> Result<Vec<Option<S3Error>>, S3Error> {
+    // Each chunk gets its own limit of work, as in the check that precedes its command.
+    let chunk_length = context.bucket().await?.info.settings.keys_per_command();
+    let mut denials = Vec::with_capacity(keys.len());
+    for chunk in keys.chunks(chunk_length) {
+        let mut bucket = context.bucket().await?;
+        let verdicts = evaluate_keys_with_refresh(context, &mut bucket, chunk).await?;
+        denials.extend(verdicts.into_iter().map(Result::err));
+    }
+    Ok(denials)
+}
+
+/// Like [`evaluate_keys`], but confirms denials with the bucket's current configuration.
+async fn evaluate_keys_with_refresh(
+    context: &RequestContext,
+    bucket: &mut AuthorizedBucket,
+    keys: &[ListedKey<'_>],
+) -> Result<Vec<Result<bool, S3Error>>, S3Error> {
+    let mut verdicts = evaluate_keys(context, bucket, keys).await;
+    if verdicts.iter().any(Result::is_err) {
+        // The cached configuration may be outdated.
+        *bucket = context.fresh_bucket().await?;
+        verdicts = evaluate_keys(context, bucket, keys).await;
+        if verdicts.iter().any(Result::is_err)
+            && !is_same_user(&context.gateway, &context.caller).await?
+        {
+            return Err(S3Error::access_key_moved());
+        }
+    }
+    Ok(verdicts)
 }
 
 /// Evaluates each key without its object. The bucket gets rules that bound the work for all

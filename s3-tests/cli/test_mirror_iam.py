@@ -13,6 +13,7 @@ from botocore.exceptions import ClientError
 from harness import server as servers
 from harness.clients import client_of, fresh_name
 from harness.iam import Caller
+from harness.minio import Mc, RealMinio
 
 ENTRIES = ["policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"]
 SECRET = "a-secret-of-minio"
@@ -293,3 +294,50 @@ def test_a_bad_file_is_refused(run, write_export, tmp_path):
     ]:
         error = run("mirror", "--iam", str(path), code=1)
         assert message in error and SECRET not in error
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_disabled", [False, True])
+def test_a_service_account_cannot_take_another_users_place(target, tmp_path, is_disabled):
+    (tmp_path / "minio").mkdir()
+    minio = RealMinio(tmp_path / "minio")
+    try:
+        root = Mc(minio.start())
+        for name in "alice", "mallory", "idle", "off", "member":
+            root(f"admin user add m {name} secret-of-{name}")
+        root("admin policy attach m consoleAdmin --user alice")
+        root("admin policy attach m readonly --user mallory")
+        root("admin user disable m off")
+        root("admin group add m former member")
+        root("admin group disable m former")
+
+        mallory, key = Mc(minio, "mallory", "secret-of-mallory"), "../users/alice"
+        mallory(f"admin user svcacct add m mallory --access-key {key} --secret-key {SECRET}")
+        if is_disabled:
+            minio.stop()
+            minio.start()
+            root("admin user svcacct disable m alice")
+        root("admin cluster iam export m")
+
+        words = [servers.binary(), "mirror", "--json", "--source-endpoint", minio.endpoint]
+        words += ["--iam", root.directory / "m-iam-info.zip", *target.served_by()]
+        source_keys = {
+            "SOURCE_ACCESS_KEY_ID": servers.ROOT_ACCESS_KEY,
+            "SOURCE_SECRET_ACCESS_KEY": servers.ROOT_SECRET_KEY,
+        }
+
+        def assert_only_alice_is_skipped():
+            done = subprocess.run(words, env=source_keys, capture_output=True)
+            differences = json.loads(done.stdout)["differences"]
+            assert [found["source"] for found in differences] == ["user alice"], differences
+            users = {user["UserName"] for user in Caller(target).iam.list_users()["Users"]}
+            assert users == {"mallory", "idle", "off", "member"}
+            assert readable(target, "alice") == ""
+
+        # MinIO itself reads the replaced file only when it reloads its users.
+        assert_only_alice_is_skipped()
+        minio.stop()
+        minio.start()
+        assert_only_alice_is_skipped()
+    finally:
+        minio.end()

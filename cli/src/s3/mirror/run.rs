@@ -6,12 +6,16 @@ use anyhow::Context;
 use wire::om::{EncryptionKeyChange, ListEncryptionKeys};
 
 use super::bucket::{MirrorRun, is_target_full};
-use super::minio::{IamExport, IamImport};
+use super::minio::{IamExport, IamImport, UnconfirmedUsers, unconfirmed_users};
 use super::options::MirrorOptions;
 use super::report::MirrorReport;
 use super::source::MirrorSource;
 use crate::address::S3Address;
 use crate::s3::steps::is_fatal;
+
+const UNCONFIRMED_NOTE: &str = "the exported keys were not checked, because the source is not a \
+    running MinIO with a reachable admin API. An untrusted user of MinIO can replace another \
+    user's key in an export";
 
 /// Returns the sources and targets of buckets that keep their names.
 pub(super) fn whole_buckets(names: &[String]) -> Vec<(S3Address, S3Address)> {
@@ -87,6 +91,21 @@ pub(super) async fn import_users(
         Some(MirrorSource::Directories(directories)) => directories.root_user(),
         None => None,
     };
-    let import = async { IamImport::new(options, api, report).await?.run(export, root).await };
+
+    // The reader of MinIO's directories recognizes a service account in a user's file itself.
+    let unconfirmed = match source {
+        Some(MirrorSource::Server(server)) => {
+            unconfirmed_users(&server.client, |user| server.client_of(user), export).await
+        }
+        Some(MirrorSource::Directories(_)) => Some(UnconfirmedUsers::new()),
+        None => None,
+    };
+    if unconfirmed.is_none() && export.has_users() {
+        report.note_once(UNCONFIRMED_NOTE.to_owned())?;
+    }
+    let unconfirmed = unconfirmed.unwrap_or_default();
+
+    let import =
+        async { IamImport::new(options, api, report).await?.run(export, root, &unconfirmed).await };
     import.await.context("the import of users stopped; the same command continues it")
 }

@@ -32,6 +32,16 @@ pub(super) struct SourceServer {
     /// The access key with which `client` signs.
     pub(super) access_key: String,
     anonymous: S3Client,
+    region: Option<String>,
+    ca: Option<PathBuf>,
+}
+
+impl SourceServer {
+    /// Returns a client of this server that signs with other credentials.
+    pub(super) fn client_of(&self, credentials: Credentials) -> anyhow::Result<S3Client> {
+        let url = self.client.endpoint().to_string();
+        foreign_s3_client(&url, Some(credentials), self.region.clone(), self.ca.clone())
+    }
 }
 
 /// What a run must know about a bucket of the source before it copies.
@@ -146,9 +156,9 @@ impl SourceArgs {
         if let Some(token) = session_token {
             credentials = credentials.with_session_token(token.0);
         }
-        let client = foreign_s3_client(&url, Some(credentials), region, ca.clone())?;
-        let anonymous = foreign_s3_client(&url, None, None, ca)?;
-        Ok(SourceServer { client, access_key, anonymous })
+        let client = foreign_s3_client(&url, Some(credentials), region.clone(), ca.clone())?;
+        let anonymous = foreign_s3_client(&url, None, None, ca.clone())?;
+        Ok(SourceServer { client, access_key, anonymous, region, ca })
     }
 }
 

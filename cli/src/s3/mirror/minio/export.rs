@@ -91,6 +91,10 @@ impl PolicyMapping {
 }
 
 impl IamExport {
+    pub(in crate::s3::mirror) fn has_users(&self) -> bool {
+        !self.users.is_empty()
+    }
+
     pub(in crate::s3::mirror) fn open(path: &Path) -> anyhow::Result<Self> {
         let read = || {
             let file = File::open(path)?;

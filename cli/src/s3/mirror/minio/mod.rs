@@ -13,6 +13,7 @@
 //!   keeps the policies, groups and tags that the operator has given them here.
 
 mod admin;
+mod confirm;
 mod export;
 mod users;
 
@@ -27,6 +28,7 @@ pub(super) use auth::minio::bucket_policy;
 use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind, PolicyRef};
 
 use self::admin::{ADMIN_POLICY, ADMIN_TAG};
+pub(super) use self::confirm::{UnconfirmedUsers, unconfirmed_users};
 pub(super) use self::export::{IamExport, sorted};
 use self::users::{ImportedKey, PATH, ROOT_KEY_MARKER, identity};
 use super::options::{MirrorOptions, Property};
@@ -80,9 +82,14 @@ impl<'a> IamImport<'a> {
     }
 
     /// Imports everything. `root` is the access key of MinIO's root user, if it is known.
-    pub(super) async fn run(&self, export: &IamExport, root: Option<&str>) -> anyhow::Result<()> {
+    pub(super) async fn run(
+        &self,
+        export: &IamExport,
+        root: Option<&str>,
+        unconfirmed: &UnconfirmedUsers,
+    ) -> anyhow::Result<()> {
         let of_others = self.entities.values().filter(|entity| entity.path != PATH);
-        let plan = users::plan(export, root, of_others, wire::clock::now_ms());
+        let plan = users::plan(export, root, unconfirmed, of_others, wire::clock::now_ms());
         plan.differences.iter().try_for_each(|(what, reason)| self.report.left(what, reason))?;
         for (name, reason) in &plan.admin_differences {
             let user = self.entities.get(&(EntityKind::User.name(), name.to_ascii_lowercase()));

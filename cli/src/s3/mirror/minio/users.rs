@@ -23,6 +23,7 @@ use wire::om::{
 };
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
+use super::confirm::UnconfirmedUsers;
 use super::export::{IamExport, PolicyMapping, ServiceAccount, sorted};
 
 /// The path of all imported entities. An import changes no others.
@@ -78,6 +79,7 @@ struct UserRights<'a> {
 
 struct ImportPlanner<'a> {
     export: &'a IamExport,
+    unconfirmed: &'a UnconfirmedUsers,
     plan: ImportPlan,
     /// The kinds and lower-case names that are in use.
     taken: BTreeSet<(&'static str, String)>,
@@ -91,11 +93,13 @@ struct ImportPlanner<'a> {
 pub(super) fn plan<'a>(
     export: &'a IamExport,
     root: Option<&str>,
+    unconfirmed: &'a UnconfirmedUsers,
     taken: impl Iterator<Item = &'a Entity>,
     now_ms: UnixMs,
 ) -> ImportPlan {
     let mut planner = ImportPlanner {
         export,
+        unconfirmed,
         plan: ImportPlan::default(),
         taken: taken.map(identity).collect(),
         policies: BTreeMap::new(),
@@ -240,6 +244,13 @@ impl<'a> ImportPlanner<'a> {
         name: &'a str,
         groups: BTreeSet<&'a str>,
     ) -> anyhow::Result<BTreeSet<String>> {
+        if let Some(reason) = self.unconfirmed.get(name) {
+            bail!(
+                "{reason}. If the user has changed since the export, export again. Otherwise a \
+                 service account may have replaced its key, so create the user again in MinIO"
+            );
+        }
+
         let export = self.export;
         let mut user = entity(EntityKind::User, name);
         user.attached_policies = self.references(export.user_policies.get(name))?;

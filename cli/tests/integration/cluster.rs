@@ -212,7 +212,11 @@ fn meta_node_from_a_copied_directory_is_rejected_beside_the_first() {
     for flag in ["--s3-addr", "--admin-addr", "--console-addr"] {
         server.args([flag, "127.0.0.1:0"]);
     }
-    let error = Output::of(&mut server).refused(SETUP_ERROR);
+    // If a busy original does not respond within a second, the copy fails on its port instead.
+    let error = wait_until("a start at which the original responds", || {
+        let error = Output::of(&mut server).refused(SETUP_ERROR);
+        (!error.contains("Address already in use")).then_some(error)
+    });
     assert!(error.contains("is already running at") && error.contains(&original), "{error}");
 
     let output = rejected_start(&mut cluster, &twin);

@@ -39,6 +39,9 @@ EMPTY_CONTAINER_BYTES = 16 << 10
 # These first rounds write objects that must outlast all later faults.
 KEEPING_ROUNDS = 12
 DISKS = ["data", "d2", "d3"]
+# An eighth of this limit is the cache of container files. As with OM's cache, a larger one would
+# still be filling at the end. This one also has to evict files while they are in use.
+OPEN_FILES_MAX = 512
 SETTINGS = {
     "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
     "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY,
@@ -60,7 +63,8 @@ class Cluster:
     def __init__(self, hosts):
         for node in hosts:
             node.where["env"] |= SETTINGS
-            node.line = node.line.replace("data", " ".join(DISKS))
+            line = node.line.replace("data", " ".join(DISKS))
+            node.line = f"prlimit --nofile={OPEN_FILES_MAX} {line}"
         self.nodes, self.first, self.spares = hosts[:3], hosts[0], hosts[3:]
         token = self.first.start().token()
         for node in self.nodes[1:]:

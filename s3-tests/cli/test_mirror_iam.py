@@ -3,8 +3,11 @@
 deploy/test_moving.py compares the rights with those in a real MinIO.
 """
 
+import http.server
 import json
+import re
 import subprocess
+import threading
 import zipfile
 
 import pytest
@@ -296,6 +299,59 @@ def test_a_bad_file_is_refused(run, write_export, tmp_path):
         assert message in error and SECRET not in error
 
 
+class FlakyMinio(http.server.BaseHTTPRequestHandler):
+    """Confirms every key. Admin calls with a key in `server.statuses` get that error instead."""
+
+    def do_GET(self):
+        key = re.search("Credential=([^/]*)", self.headers["Authorization"])[1]
+        if self.path.startswith("/minio/admin/"):
+            status, body = self.server.statuses.get(key, 200), json.dumps({"AccountName": key})
+        else:
+            status, body = 200, "<ListAllMyBucketsResult><Buckets/></ListAllMyBucketsResult>"
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body.encode())
+
+
+@pytest.fixture
+def flaky_minio():
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), FlakyMinio) as server:
+        server.statuses = {}
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+def test_only_a_rejection_by_minio_decides_about_a_user(target, write_export, flaky_minio):
+    def mirror(statuses, *names):
+        flaky_minio.statuses = statuses
+        export = write_export(
+            policies={"all": ALL},
+            users=dict.fromkeys(names, USER),
+            user_mappings=mappings(**dict.fromkeys(names, "all")),
+        )
+        words = [servers.binary(), "mirror", "--iam", export, *target.served_by()]
+        words += ["--source-endpoint", f"http://127.0.0.1:{flaky_minio.server_port}"]
+        keys = {"SOURCE_ACCESS_KEY_ID": "root", "SOURCE_SECRET_ACCESS_KEY": SECRET}
+        done = subprocess.run(words, env=keys, capture_output=True, text=True)
+        return done.returncode, done.stdout + done.stderr
+
+    assert mirror({}, "ann")[0] == 0
+
+    for statuses in {"root": 429}, {"root": 302}, {"ann": 507}, {"ann": 302}:
+        code, text = mirror(statuses, "ann", "ben")
+        assert code == 1 and "no users were imported" in text, text
+        assert [readable(target, name) for name in ("ann", "ben")] == ["ab", ""]
+
+    code, text = mirror({"ann": 403}, "ann", "ben")
+    assert code == 1 and "MinIO did not accept its exported key" in text, text
+    assert [readable(target, name) for name in ("ann", "ben")] == ["", "ab"]
+
+    code, text = mirror({"root": 404}, "ann", "ben")
+    assert code == 0 and "the exported keys were not checked" in text, text
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_disabled", [False, True])
 def test_a_service_account_cannot_take_another_users_place(target, tmp_path, is_disabled):
@@ -326,18 +382,23 @@ def test_a_service_account_cannot_take_another_users_place(target, tmp_path, is_
             "SOURCE_SECRET_ACCESS_KEY": servers.ROOT_SECRET_KEY,
         }
 
-        def assert_only_alice_is_skipped():
+        def assert_alice_gets_no_key():
             done = subprocess.run(words, env=source_keys, capture_output=True)
-            differences = json.loads(done.stdout)["differences"]
-            assert [found["source"] for found in differences] == ["user alice"], differences
-            users = {user["UserName"] for user in Caller(target).iam.list_users()["Users"]}
-            assert users == {"mallory", "idle", "off", "member"}
-            assert readable(target, "alice") == ""
+            differences = [found["source"] for found in json.loads(done.stdout)["differences"]]
+            assert differences == ([] if is_disabled else ["user alice"]), done.stdout
+
+            iam = Caller(target).iam
+            users = {user["UserName"] for user in iam.list_users()["Users"]}
+            keyless = {"off", "alice"} if is_disabled else {"off"}
+            assert users == {"mallory", "idle", "member", *keyless}
+            for name in users:
+                keys = iam.list_access_keys(UserName=name)["AccessKeyMetadata"]
+                assert len(keys) == (name not in keyless), name
 
         # MinIO itself reads the replaced file only when it reloads its users.
-        assert_only_alice_is_skipped()
+        assert_alice_gets_no_key()
         minio.stop()
         minio.start()
-        assert_only_alice_is_skipped()
+        assert_alice_gets_no_key()
     finally:
         minio.end()

@@ -95,7 +95,8 @@ pub(super) async fn import_users(
     // The reader of MinIO's directories recognizes a service account in a user's file itself.
     let unconfirmed = match source {
         Some(MirrorSource::Server(server)) => {
-            unconfirmed_users(&server.client, |user| server.client_of(user), export).await
+            let check = unconfirmed_users(&server.client, |user| server.client_of(user), export);
+            check.await.context("no users were imported; run the same command again")?
         }
         Some(MirrorSource::Directories(_)) => Some(UnconfirmedUsers::new()),
         None => None,

@@ -5,77 +5,105 @@
 //! still treats that key as mallory's. But its export lists it as the user alice, with mallory's
 //! secret key and alice's policies, and nothing in the file shows the difference.
 //!
-//! So each enabled user's key asks MinIO whose key it is. A disabled key cannot sign in, so MinIO's
-//! root user asks whether that user exists. A user that MinIO does not confirm is not imported.
+//! So each enabled user's key asks MinIO whose key it is, and a user that MinIO does not confirm is
+//! not imported. A disabled key cannot sign in, so its user is imported without it.
+//!
+//! Only a rejection counts against a key. After a timeout, a server error or a proxy's own page
+//! nothing is known, so the import stops before it changes anything.
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, ensure};
-use futures_util::{StreamExt, stream};
-use http::{HeaderMap, Method};
-use s3_client::{Credentials, Payload, S3Client};
-use serde_json::Value;
+use anyhow::Context;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, Method, StatusCode};
+use s3_client::{Credentials, Error, Payload, S3Client};
+use serde::Deserialize;
 
-use super::export::{ExportedUser, IamExport};
+use super::export::IamExport;
 
 /// Maximum number of users that are checked concurrently.
 const CHECKS_MAX: usize = 8;
 
-/// The users that MinIO did not confirm, each with the reason.
-pub(in crate::s3::mirror) type UnconfirmedUsers = BTreeMap<String, String>;
+/// The users whose exported key MinIO did not confirm.
+pub(in crate::s3::mirror) type UnconfirmedUsers = BTreeMap<String, Unconfirmed>;
+
+/// Why MinIO did not confirm a key.
+pub(in crate::s3::mirror) enum Unconfirmed {
+    /// It is disabled, so it cannot be checked.
+    Disabled,
+    /// MinIO rejected it, or knows it as another user's. The text says which.
+    Contradicted(String),
+}
+
+/// What MinIO says about the key that signed a request.
+enum KeyOwner {
+    /// The key acts for this user. For a service account, that is its parent.
+    User(String),
+    /// The request failed, and a retry would fail too.
+    Rejected(Error),
+}
 
 /// Checks all users of the export. Returns `None` if the server does not offer MinIO's admin API.
 /// `client_of` returns a client like `source` that signs with other credentials.
+///
+/// # Errors
+///
+/// Fails if any request gets neither a user nor a definite rejection.
 pub(in crate::s3::mirror) async fn unconfirmed_users(
     source: &S3Client,
     client_of: impl Fn(Credentials) -> anyhow::Result<S3Client>,
     export: &IamExport,
-) -> Option<UnconfirmedUsers> {
-    let source_user = owner_of_key(source).await.ok()?;
-    let is_root = !export.users.contains_key(&source_user);
+) -> anyhow::Result<Option<UnconfirmedUsers>> {
+    if let KeyOwner::Rejected(_) = key_owner(source).await.context("call MinIO's admin API")? {
+        return Ok(None);
+    }
 
     let checks = stream::iter(&export.users).map(async |(name, user)| {
-        let outcome = match (user.status.is_enabled(), is_root) {
-            (true, _) => confirm_enabled(&client_of, name, user).await,
-            (false, true) => confirm_disabled(source, name).await,
-            (false, false) => Ok(()),
+        if !user.status.is_enabled() {
+            return anyhow::Ok(Some((name.clone(), Unconfirmed::Disabled)));
+        }
+        let client = client_of(Credentials::new(name, user.secret_key.0.clone()))?;
+        let owner = key_owner(&client).await;
+        let reason = match owner.with_context(|| format!("ask MinIO about the user {name:?}"))? {
+            KeyOwner::User(owner) if owner == *name => return Ok(None),
+            KeyOwner::User(owner) => {
+                format!("in MinIO its exported key belongs to the user {owner:?}")
+            }
+            KeyOwner::Rejected(error) => format!("MinIO did not accept its exported key: {error}"),
         };
-        outcome.err().map(|error| (name.clone(), format!("{error:#}")))
+        Ok(Some((name.clone(), Unconfirmed::Contradicted(reason))))
     });
-    let outcomes: Vec<_> = checks.buffer_unordered(CHECKS_MAX).collect().await;
-    Some(outcomes.into_iter().flatten().collect())
+    let outcomes: Vec<_> = checks.buffer_unordered(CHECKS_MAX).try_collect().await?;
+    Ok(Some(outcomes.into_iter().flatten().collect()))
 }
 
-async fn confirm_enabled(
-    client_of: impl Fn(Credentials) -> anyhow::Result<S3Client>,
-    name: &str,
-    user: &ExportedUser,
-) -> anyhow::Result<()> {
-    let client = client_of(Credentials::new(name, user.secret_key.0.clone()))?;
-    let owner = owner_of_key(&client).await.context("MinIO did not accept its exported key")?;
-    ensure!(owner == name, "in MinIO its exported key belongs to the user {owner:?}");
-    Ok(())
+async fn key_owner(client: &S3Client) -> anyhow::Result<KeyOwner> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct AccountInfo {
+        account_name: String,
+    }
+
+    let path = ("minio", "admin/v3/accountinfo");
+    match client.request(Method::GET, path, &[], HeaderMap::new(), Payload::empty()).await {
+        Ok((_, body)) => {
+            let info: AccountInfo =
+                serde_json::from_slice(&body).context("the response is not MinIO's")?;
+            Ok(KeyOwner::User(info.account_name))
+        }
+        Err(error) if is_rejection(&error) => Ok(KeyOwner::Rejected(error)),
+        Err(error) => Err(error.into()),
+    }
 }
 
-async fn confirm_disabled(source: &S3Client, name: &str) -> anyhow::Result<()> {
-    let info = admin_document(source, "user-info", &[("accessKey", name)]).await;
-    let info = info.context("MinIO did not confirm that this user exists")?;
-    ensure!(info["status"] == "disabled", "it is disabled in the export, but not in MinIO");
-    Ok(())
-}
-
-/// Returns the user for whom a client's key acts. That is the parent of a service account.
-async fn owner_of_key(client: &S3Client) -> anyhow::Result<String> {
-    let info = admin_document(client, "accountinfo", &[]).await?;
-    Ok(info["AccountName"].as_str().context("the response has no user")?.to_owned())
-}
-
-async fn admin_document(
-    client: &S3Client,
-    name: &str,
-    query: &[(&str, &str)],
-) -> anyhow::Result<Value> {
-    let path = ("minio", &*format!("admin/v3/{name}"));
-    let request = client.request(Method::GET, path, query, HeaderMap::new(), Payload::empty());
-    Ok(serde_json::from_slice(&request.await?.1)?)
+fn is_rejection(error: &Error) -> bool {
+    match error {
+        Error::S3(response) => match response.status {
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => false,
+            status => status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED,
+        },
+        // The export has a name that no request can carry.
+        Error::Request(_) => true,
+        _ => false,
+    }
 }

@@ -203,7 +203,8 @@ impl<'a> IamImport<'a> {
     }
 
     async fn write_key(&self, user: Option<&str>, key: &ImportedKey) -> anyhow::Result<()> {
-        let (access_key, secret_key) = (key.id.clone(), key.secret.clone());
+        let Some(secret_key) = key.secret.clone() else { return Ok(()) };
+        let access_key = key.id.clone();
         let existing = self.keys.get(&key.id);
         if let Some(existing) = existing {
             ensure!(self.is_imported(existing), "it was not imported, because another user has it");

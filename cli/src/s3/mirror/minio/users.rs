@@ -23,7 +23,7 @@ use wire::om::{
 };
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
-use super::confirm::UnconfirmedUsers;
+use super::confirm::{Unconfirmed, UnconfirmedUsers};
 use super::export::{IamExport, PolicyMapping, ServiceAccount, sorted};
 
 /// The path of all imported entities. An import changes no others.
@@ -40,7 +40,8 @@ const NAMES_MAX: usize = 20;
 /// A key of an imported user.
 pub(super) struct ImportedKey {
     pub(super) id: String,
-    pub(super) secret: Secret,
+    /// `None` if the exported secret cannot be trusted. Such a key is disabled, and never created.
+    pub(super) secret: Option<Secret>,
     pub(super) is_active: bool,
     pub(super) expires_ms: Option<UnixMs>,
     pub(super) service_account: Option<wire::om::ServiceAccount>,
@@ -154,7 +155,7 @@ fn key(id: &str, secret: &Secret, is_active: bool) -> anyhow::Result<ImportedKey
     meta::check_access_key(id, Some(secret)).map_err(|error| anyhow!(error))?;
     Ok(ImportedKey {
         id: id.to_owned(),
-        secret: secret.clone(),
+        secret: Some(secret.clone()),
         is_active,
         expires_ms: None,
         service_account: None,
@@ -244,7 +245,7 @@ impl<'a> ImportPlanner<'a> {
         name: &'a str,
         groups: BTreeSet<&'a str>,
     ) -> anyhow::Result<BTreeSet<String>> {
-        if let Some(reason) = self.unconfirmed.get(name) {
+        if let Some(Unconfirmed::Contradicted(reason)) = self.unconfirmed.get(name) {
             bail!(
                 "{reason}. If the user has changed since the export, export again. Otherwise a \
                  service account may have replaced its key, so create the user again in MinIO"
@@ -272,8 +273,15 @@ impl<'a> ImportPlanner<'a> {
         }
 
         self.add_admin_rights(&mut user, &policies)?;
-        let position =
-            self.add(user, vec![key(name, &export.users[name].secret_key, is_active)?])?;
+        let mut key = key(name, &export.users[name].secret_key, is_active)?;
+        if let Some(Unconfirmed::Disabled) = self.unconfirmed.get(name) {
+            key.secret = None;
+            self.plan.notes.push(format!(
+                "the exported key of {name} is not imported, because MinIO cannot confirm the key \
+                 of a disabled user"
+            ));
+        }
+        let position = self.add(user, vec![key])?;
         self.users.insert(name, UserRights { position, policies, is_active });
         Ok(BTreeSet::new())
     }

@@ -105,7 +105,7 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
         let content = content?;
         total_bytes += path.len() + content.len();
         if total_bytes > TOTAL_BYTES_MAX {
-            return Err(Error::corrupt(format!("the IAM files exceed {TOTAL_BYTES_MAX} bytes")));
+            return Err(too_large(&format!("exceed {TOTAL_BYTES_MAX} bytes"), &files));
         }
         if export == "svcaccts.json" && name == SITE_REPLICATOR {
             return Ok(());
@@ -128,10 +128,9 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
             _ => Some(stored),
         });
         let exported = exported.ok_or_else(|| match parser.is_exhausted() {
-            true => Error::corrupt(format!(
-                "the IAM files need over {} MiB of memory",
-                PARSED_BYTES_MAX >> 20
-            )),
+            true => {
+                too_large(&format!("need over {} MiB of memory", PARSED_BYTES_MAX >> 20), &files)
+            }
             false => Error::corrupt("the file is malformed"),
         });
         files.entry(export).or_default()[name] =
@@ -139,6 +138,24 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
         Ok(())
     })?;
     Ok(files)
+}
+
+/// Returns the error for files that exceed a limit. Any user may create service accounts, so it
+/// reports who has the most of those that were read.
+fn too_large(problem: &str, files: &BTreeMap<&str, Value>) -> Error {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let accounts = files.get("svcaccts.json").and_then(Value::as_object);
+    for account in accounts.into_iter().flat_map(|accounts| accounts.values()) {
+        *counts.entry(account["parent"].as_str().unwrap_or_default()).or_default() += 1;
+    }
+
+    Error::corrupt(match counts.into_iter().max_by_key(|(_, count)| *count) {
+        Some((parent, count)) => format!(
+            "the IAM files {problem}. The user {parent:?} has the most service accounts, at least \
+             {count}. Delete unused ones in MinIO"
+        ),
+        None => format!("the IAM files {problem}"),
+    })
 }
 
 /// Returns the access key in a file if that file is a service account.

@@ -180,3 +180,23 @@ fn json_that_expands_in_memory_is_rejected() {
     write(&drive, ".minio.sys/config/iam/policies/large/policy.json", json);
     assert!(deployment.iam().unwrap_err().to_string().contains("MiB of memory"));
 }
+
+#[test]
+fn the_owner_of_excessive_service_accounts_is_reported() {
+    let (drive, deployment) = empty_store();
+    write_service_account(&drive, "{}");
+    let token = format!("e30.{}.", URL_SAFE_NO_PAD.encode("{}"));
+    for number in 0..40 {
+        let credentials = json!({
+            "secretKey": "secret",
+            "sessionToken": token,
+            "parentUser": "mallory",
+            "description": "x".repeat(500_000),
+        });
+        let path = format!(".minio.sys/config/iam/service-accounts/many{number}/identity.json");
+        write(&drive, &path, json!({"credentials": credentials}).to_string());
+    }
+
+    let error = deployment.iam().unwrap_err().to_string();
+    assert!(error.contains("\"mallory\" has the most service accounts"), "{error}");
+}

@@ -270,6 +270,37 @@ def test_with_too_few_shards_objects_are_reported_and_not_stored(six, target):
         assert "Uploads" not in client_of(target).list_multipart_uploads(Bucket=bucket)
 
 
+def test_a_wrong_etag_holds_back_nothing_else(target, tmp_path):
+    def forge_etag(request, **_):
+        request.headers["X-Minio-Source-Etag"] = "0" * 32
+
+    rule = {"ID": "old", "Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 9}}
+    minio = MinioStore(tmp_path, drives=1)
+    # With this flag, uploads get random ETags.
+    minio.flags = ["--no-compat"]
+    with running(minio):
+        s3 = minio_client(minio)
+        s3.create_bucket(Bucket="shared")
+        set_versioning(s3, "shared", "Enabled")
+        rules = {"Rules": [rule]}
+        s3.put_bucket_lifecycle_configuration(Bucket="shared", LifecycleConfiguration=rules)
+        put_in_parts(s3, "shared", "parts", {1: noise(5 * MIB), 2: b"older"})
+
+    minio.flags = []
+    with running(minio):
+        s3, forger = minio_client(minio), minio_client(minio)
+        forger.meta.events.register("before-sign.s3.PutObject", forge_etag)
+        forger.put_object(Bucket="shared", Key="forged", Body=b"older")
+        for key in "forged", "parts":
+            s3.put_object(Bucket="shared", Key=key, Body=b"newer")
+
+    left = imported(minio, target, code=1)["left"]
+    assert left.keys() == {"s3://shared/forged", "s3://shared/parts"}, left
+    s3 = client_of(target)
+    assert body_of(s3, "shared", "forged") == body_of(s3, "shared", "parts") == b"newer"
+    assert s3.get_bucket_lifecycle_configuration(Bucket="shared")["Rules"][0]["ID"] == "old"
+
+
 def test_with_too_few_drives_nothing_is_imported(six, target):
     six.drives = six.drives[:2]
     assert "drives" in rejected(six, target)

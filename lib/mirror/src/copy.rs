@@ -16,9 +16,9 @@
 //!   server stores an object as soon as it has the announced length, so a later error, such as a
 //!   failed checksum, could not stop it.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
 
 use anyhow::{Context, ensure};
 use base64::Engine;
@@ -93,6 +93,25 @@ const CHECKSUMS: [&str; 5] = [
 /// Why a version without a retention is not copied.
 pub const WOULD_BE_LOCKED: &str = "the target's default retention in compliance mode would lock objects that are unlocked in \
      the source: remove that default until the last run";
+
+/// The error of a multipart copy whose parts do not have the source's ETag.
+#[derive(Debug)]
+struct PartsMismatch;
+
+impl fmt::Display for PartsMismatch {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter
+            .write_str("the received parts do not match those that the source stored: try again")
+    }
+}
+
+impl std::error::Error for PartsMismatch {}
+
+/// Returns whether a copy failed because the data did not match the source's ETag or checksum.
+pub fn is_digest_mismatch(error: &anyhow::Error) -> bool {
+    let response = error.downcast_ref().and_then(Error::s3);
+    error.is::<PartsMismatch>() || response.is_some_and(|response| response.code == "BadDigest")
+}
 
 /// How a copy records its source.
 pub enum CopyProvenance<'a> {
@@ -311,10 +330,7 @@ impl VersionCopier<'_> {
         };
         let completed = async {
             let sent = sent?;
-            ensure!(
-                is_encrypted || !is_other(&sent),
-                "the received parts do not match those that the source stored: try again"
-            );
+            ensure!(is_encrypted || !is_other(&sent), PartsMismatch);
             let target = self.target;
             Ok(target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await?)
         };

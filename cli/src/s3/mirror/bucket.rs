@@ -33,7 +33,7 @@ use crate::address::S3Address;
 use crate::s3::steps::{is_fatal, run_concurrently};
 use crate::show::count;
 use mirror::bandwidth::Transfer;
-use mirror::copy::{CopyProvenance, VersionCopier};
+use mirror::copy::{CopyProvenance, VersionCopier, is_digest_mismatch};
 use mirror::listing::{HistoryPairs, KeyHistory, id_of, time_of};
 use mirror::lock::{COMPLIANCE, VersionLock};
 use mirror::origin::{SourceBucket, TargetVersion, plan_mirror};
@@ -494,7 +494,7 @@ impl BucketMirror<'_> {
                 self.report.bar.inc_length(version.size_bytes);
                 let added = self.copier.add(version, to.location(), current.as_deref()).await;
                 self.report.bar.inc(version.size_bytes);
-                match added {
+                match added.map_err(|error| self.classify(version, error)) {
                     // Otherwise one lost old version would keep the current one out.
                     Err(error) if is_skipped(&error) => {
                         skipped.get_or_insert(error);
@@ -510,6 +510,18 @@ impl BucketMirror<'_> {
             *copied += 1;
         }
         skipped.map_or(Ok(()), Err)
+    }
+
+    /// Returns [`Unreadable`] for a failed copy that can never succeed, and otherwise `error`.
+    ///
+    /// Any writer can make MinIO store an arbitrary ETag, and its drives return the same data each
+    /// time. Data from a server may instead have been corrupted in transit.
+    fn classify(&self, version: &VersionEntry, error: anyhow::Error) -> anyhow::Error {
+        if matches!(self.run.source, MirrorSource::Directories(_)) && is_digest_mismatch(&error) {
+            let id = id_of(version);
+            return Unreadable(format!("version {id} does not match its ETag or checksum")).into();
+        }
+        error
     }
 
     /// Updates the copies of a key, and reports it if it still differs.

@@ -463,9 +463,14 @@ impl Server {
                 format!("no server has run in {}", directory.display())
             }
         };
+
+        let service = match registry::is_service_hidden() {
+            true => ". For this machine's systemd service, run the command with sudo",
+            false => "",
+        };
         usage(format!(
             "{problem}: specify it with --data-dir DIR, --config node.toml or {flag}, or use \
-             `ferrozone login URL`"
+             `ferrozone login URL`{service}"
         ))
     }
 

@@ -36,6 +36,7 @@ def test_a_home_server_from_its_installation_to_a_dead_disk(tmp_path):
         assert guide.follow("Start the server") == 1
         assert guide.follow("Create a bucket for an application") == 1
         nas("echo hello | sudo ferrozone cp - s3://photos/a")
+        assert "with sudo" in nas("runuser -u nobody -- ferrozone status", code=2)
 
         # The journal has the log, but neither a warning nor the secret.
         journal = nas.sees("journalctl --unit ferrozone", "serving")

@@ -47,8 +47,8 @@ pub(crate) struct DiskArgs {
 enum DiskCommand {
     /// List the data disks of all nodes.
     ///
-    /// A container is a file of up to a few GiB with the data of many objects. TO COPY counts those
-    /// that must be copied elsewhere before the disk can be removed.
+    /// A container is a file of up to a few GiB with the data of many objects. TO DRAIN counts
+    /// those that must be copied elsewhere before the disk can be removed.
     List,
     /// Move all data off a disk so that it can be removed.
     Drain {
@@ -425,7 +425,7 @@ pub(super) fn list_text(all: &[DatanodeInfo]) -> String {
             ">free",
             ">total",
             ">containers",
-            ">to copy",
+            ">to drain",
         ],
         rows,
     )
@@ -472,8 +472,8 @@ mod tests {
         assert_eq!(
             text,
             "DISK  ID        RACK  HEARTBEAT   STATE                 HEALTH     FREE    TOTAL  \
-             CONTAINERS  TO COPY\nd1    000000d1  r1    DEAD 4 min  entering maintenance  \
-             FAILED  1.0 TiB  4.0 TiB        1200        3\n"
+             CONTAINERS  TO DRAIN\nd1    000000d1  r1    DEAD 4 min  entering maintenance  \
+             FAILED  1.0 TiB  4.0 TiB        1200         3\n"
         );
     }
 

@@ -209,7 +209,10 @@ fn unverified(scrub: &ScrubStatus, request: u64) -> Vec<UnverifiedDisk> {
             let pass = disk.scrub.completed.filter(|pass| fulfils(*pass));
             if disk.is_failed || pass.is_none_or(|pass| pass.is_incomplete) {
                 let state = state(scrub, datanode, disk);
-                let description = format!("{} of {} ({state})", disk.path, name(datanode));
+                let description = match datanode.disks.len() {
+                    1 => format!("{} ({state})", name(datanode)),
+                    _ => format!("{} of {} ({state})", disk.path, name(datanode)),
+                };
                 let is_expected = !is_away && !disk.is_failed && pass.is_none();
                 found.push(UnverifiedDisk { description, is_expected });
             }

@@ -157,7 +157,10 @@ fn show(
     let mut text: String =
         readable.iter().map(|place| format!("Anyone may read {}\n", printable(place))).collect();
     if has_other_statements {
-        text += "The policy has public statements of its own: see \"ferrozone bucket policy\".\n";
+        text += &format!(
+            "The bucket policy grants public access. To see what it allows, run: ferrozone bucket \
+             policy s3://{bucket}\n"
+        );
     }
     if permits_acls {
         text += "Public ACLs are not blocked.\n";

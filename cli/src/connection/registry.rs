@@ -69,6 +69,12 @@ impl RunningServer {
     }
 }
 
+/// Returns whether the systemd service is running, and only root can find it.
+pub(super) fn is_service_hidden() -> bool {
+    std::fs::read_dir(SYSTEM_DIRECTORY)
+        .is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
 /// Returns all directories of the running server that uses this one.
 pub(crate) fn directories_of_server_on(directory: &Path) -> Option<Vec<PathBuf>> {
     RunningServer::all().into_iter().find(|server| server.has_disk(directory)).map(|it| it.disks)

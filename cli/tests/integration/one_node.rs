@@ -53,7 +53,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin scm members", "RAFT ID NODE ADDRESS ROLE HEALTH BEHIND\n"),
         (
             "disk list",
-            "DISK ID RACK HEARTBEAT STATE HEALTH FREE TOTAL CONTAINERS TO COPY\nnode1 # live in \
+            "DISK ID RACK HEARTBEAT STATE HEALTH FREE TOTAL CONTAINERS TO DRAIN\nnode1 # live in \
              service good #",
         ),
         ("node show node1", "name node1\nid -\naddress -\n"),

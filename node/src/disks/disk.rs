@@ -349,7 +349,7 @@ impl Disk {
 
 /// The error of a disk that cannot be written, but may still be read.
 #[derive(Debug, thiserror::Error)]
-#[error("it has failed; see the log for the error")]
+#[error("it can no longer be written; an earlier log entry has the I/O error")]
 pub(crate) struct WriteFailure;
 
 /// Returns the name under which operators see the disk in a directory.

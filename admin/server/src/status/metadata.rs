@@ -47,8 +47,9 @@ pub(super) fn member_problems(group: &GroupInfo, is_single_server: bool) -> Vec<
         let action = match is_single_server {
             true => tolerance::METADATA_MOVES.to_owned(),
             false => format!(
-                "Check that {node} is running and can reach the other nodes. If it is lost, join a \
-                 new machine and run: ferrozone node replace {node} NEW_NODE"
+                "If {node} has just started, wait a minute. Otherwise check that it is running and \
+                 can reach the other nodes. If it is lost, join a new machine and run: ferrozone \
+                 node replace {node} NEW_NODE"
             ),
         };
         let what =
@@ -62,9 +63,9 @@ pub(super) fn member_problems(group: &GroupInfo, is_single_server: bool) -> Vec<
     if !behind.is_empty() {
         problems.push(warning(
             ProblemCode::VoterBehind,
-            format!("The replica of the {metadata} on {} cannot keep up", list(&behind)),
-            "After an outage it catches up automatically. Otherwise check that node's log, and the \
-             speed and free space of its disk",
+            format!("The replica of the {metadata} on {} is behind", list(&behind)),
+            "After a restart or an outage it catches up automatically. Otherwise check that node's \
+             log, and the speed and free space of its disk",
         ));
     }
     problems

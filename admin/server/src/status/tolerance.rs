@@ -24,8 +24,8 @@ use crate::status::wording::{count, list, metadata_of, replace_disk, size, warni
 /// Minimum number of failure domains to tolerate two failures, because a write needs two.
 const DOMAINS_FOR_TWO_LOSSES: usize = 4;
 
-const ADD_NODES: &str = "The metadata is spread automatically when three nodes are running. To add a \
-                         node, run: ferrozone cluster token";
+const ADD_NODES: &str = "The metadata is spread automatically when three nodes are running. If there \
+                         are fewer, add a node with: ferrozone cluster token";
 
 /// What a single server does about a failed metadata replica.
 pub(crate) const METADATA_MOVES: &str =
@@ -677,7 +677,7 @@ pub(crate) mod tests {
             assert!(summary(&status).starts_with(sentence), "{}", summary(&status));
             assert_eq!(losses(&status), (2 - voter as u32, 0));
         }
-        assert_eq!(problems(&status), ["The replica of the metadata on a and a cannot keep up"]);
+        assert_eq!(problems(&status), ["The replica of the metadata on a and a is behind"]);
     }
 
     #[test]

@@ -97,15 +97,17 @@ impl MirrorReport {
 
     /// Adds a note, unless the report has it already.
     pub(super) fn note_once(&self, note: String) -> anyhow::Result<()> {
-        let notes = &mut self.totals.borrow_mut().notes;
-        let is_new = !notes.contains(&note);
-        if is_new && notes.len() < ENTRIES_MAX {
-            notes.insert(note.clone());
+        let mut totals = self.totals.borrow_mut();
+        if totals.notes.contains(&note) {
+            return Ok(());
         }
-        if is_new && self.format == ReportFormat::Log {
+        if self.format == ReportFormat::Log {
             tracing::info!(note = %printable(&note), "the import from MinIO left a note");
         }
-        if is_new { self.line(&format!("NOTE {note}")) } else { Ok(()) }
+
+        // A dry run prints a line for each object, so its notes come at the end.
+        let is_kept = totals.notes.len() < ENTRIES_MAX && totals.notes.insert(note.clone());
+        if is_kept && totals.dry_run { Ok(()) } else { self.line(&format!("NOTE {note}")) }
     }
 
     /// Counts a key or bucket as different if there are reasons.
@@ -174,6 +176,9 @@ impl MirrorOutcome {
         };
 
         let mut text = String::new();
+        for note in self.notes.iter().filter(|_| self.dry_run) {
+            text += &format!("NOTE {}\n", printable(note));
+        }
         for (bucket, number) in &self.different_by_bucket {
             text += &format!("s3://{}: {number} {different}\n", printable(bucket));
         }

@@ -58,7 +58,9 @@ class ControlPlane:
         wait_until("the API server", self.is_ready, START_DEADLINE_S)
 
         common = [f"--kubeconfig={self.kubeconfig('default')}", "--leader-elect=false"]
-        self.launch("kube-scheduler", *common, "--secure-port=0")
+        # The scheduler can miss that a claim was bound, and by default retries after 5 minutes.
+        retry = "--pod-max-in-unschedulable-pods-duration=10s"
+        self.launch("kube-scheduler", *common, "--secure-port=0", retry)
         controllers = f"--controllers={','.join(CONTROLLERS)}"
         self.launch("kube-controller-manager", *common, "--secure-port=0", controllers)
 

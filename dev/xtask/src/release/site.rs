@@ -38,6 +38,7 @@ pub(super) fn build(workspace: &Workspace) -> Result<PathBuf> {
     for (title, path) in fs::read_to_string(source.join("README.md"))?.lines().filter_map(link_of) {
         summary += &folder_entry(&source, title, path.trim_end_matches("README.md"))?;
     }
+    rename_index_links(&source)?;
     fs::write(source.join("SUMMARY.md"), summary)?;
     let settings =
         format!("[book]\ntitle = \"Ferrozone {VERSION}\"\n[build]\ncreate-missing = false\n");
@@ -45,6 +46,19 @@ pub(super) fn build(workspace: &Workspace) -> Result<PathBuf> {
 
     process::run(tool(workspace, "mdbook")?.arg("build").arg(&book))?;
     Ok(book.join("book"))
+}
+
+/// mdBook renders each `README.md` as `index.html`, but does not change the links to it.
+fn rename_index_links(folder: &Path) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            rename_index_links(&path)?;
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            fs::write(&path, fs::read_to_string(&path)?.replace("/README.md)", "/index.md)"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the title and the path of an item such as `* [Title](path): text`.

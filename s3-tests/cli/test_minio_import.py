@@ -301,6 +301,24 @@ def test_a_wrong_etag_holds_back_nothing_else(target, tmp_path):
     assert s3.get_bucket_lifecycle_configuration(Bucket="shared")["Rules"][0]["ID"] == "old"
 
 
+def test_corruption_in_transit_is_not_mistaken_for_a_wrong_etag(target, tmp_path):
+    with running(MinioStore(tmp_path, drives=1)) as minio:
+        s3 = minio_client(minio)
+        s3.create_bucket(Bucket="data")
+        s3.put_object(Bucket="data", Key="key", Body=b"intact")
+
+    uploads = []
+
+    def corrupt_first_upload(path, body):
+        if path == "/data/key":
+            uploads.append(body)
+        return body.replace(b"intact", b"broken") if len(uploads) == 1 else body
+
+    with proxy(target, lambda path, body: body, corrupt_first_upload) as url:
+        assert imported(minio, target, "--endpoint", url)["copied"] == 1
+    assert len(uploads) == 2 and body_of(client_of(target), "data", "key") == b"intact"
+
+
 def test_with_too_few_drives_nothing_is_imported(six, target):
     six.drives = six.drives[:2]
     assert "drives" in rejected(six, target)

@@ -8,6 +8,8 @@ import json
 import re
 import subprocess
 import threading
+import types
+import urllib.parse
 import zipfile
 
 import pytest
@@ -17,6 +19,7 @@ from harness import server as servers
 from harness.clients import client_of, fresh_name
 from harness.iam import Caller
 from harness.minio import Mc, RealMinio
+from harness.proxy import proxy
 
 ENTRIES = ["policies", "users", "groups", "svcaccts", "user_mappings", "group_mappings"]
 SECRET = "a-secret-of-minio"
@@ -195,6 +198,47 @@ def test_later_changes_arrive(imported, target):
 
     assert imported("--delete", **export)[1] == {} and readable(target, "old") == ""
     assert imported(**export)[0]["updated"] == 0
+
+
+def mirror_through_proxy(target, tamper, *words):
+    """Runs `mirror` with a proxy in front of the target's admin API."""
+    admin = urllib.parse.urlsplit(target.admin)
+    with proxy(types.SimpleNamespace(address=(admin.hostname, admin.port)), tamper) as url:
+        words = [servers.binary(), "mirror", *words, *target.served_by(), "--admin", url]
+        return subprocess.run(words, env={}, capture_output=True, text=True)
+
+
+def test_a_disabled_key_is_never_accepted_during_the_import(target, write_export):
+    export = write_export(
+        policies={"all": ALL},
+        users={"ann": USER, "ben": USER | {"status": "disabled"}},
+        user_mappings=mappings(ann="all", ben="all"),
+        svcaccts={"app": account("ann", status="off")},
+    )
+    accepted = set()
+
+    def try_keys(path, body):
+        accepted.update(key for key in ("ann", "ben", "app") if readable(target, key))
+        return body
+
+    done = mirror_through_proxy(target, try_keys, "--iam", export)
+    assert (done.returncode, accepted) == (0, {"ann"}), done.stderr
+
+    Caller(target).iam.update_access_key(UserName="ben", AccessKeyId="ben", Status="Active")
+    assert readable(target, "ben") == "ab"
+
+
+def test_a_dry_run_prints_its_notes_last_even_if_it_fails(target, write_export):
+    words = ["--dry-run", "--iam", write_export(users={"ann": USER})]
+    done = mirror_through_proxy(target, lambda path, body: body, *words)
+    starts = [line.split()[0] for line in done.stdout.splitlines()]
+    assert starts == ["would", "would", "NOTE", "Nothing"], done.stdout
+
+    def break_key_listing(path, body):
+        return None if "/access-keys" in path else body
+
+    done = mirror_through_proxy(target, break_key_listing, *words)
+    assert done.returncode != 0 and done.stdout.startswith("NOTE the exported keys"), done
 
 
 def test_a_service_account_follows_its_parent_and_ends_with_it(imported, target):
@@ -385,7 +429,8 @@ def test_a_service_account_cannot_take_another_users_place(target, tmp_path, is_
         def assert_alice_gets_no_key():
             done = subprocess.run(words, env=source_keys, capture_output=True)
             differences = [found["source"] for found in json.loads(done.stdout)["differences"]]
-            assert differences == ([] if is_disabled else ["user alice"]), done.stdout
+            expected = ["key alice" if is_disabled else "user alice", "key off"]
+            assert (done.returncode, differences) == (1, expected), done.stdout
 
             iam = Caller(target).iam
             users = {user["UserName"] for user in iam.list_users()["Users"]}
@@ -400,5 +445,9 @@ def test_a_service_account_cannot_take_another_users_place(target, tmp_path, is_
         minio.stop()
         minio.start()
         assert_alice_gets_no_key()
+
+        words += ["--ignore", "disabled-keys"]
+        done = subprocess.run(words, env=source_keys, capture_output=True)
+        assert done.returncode == (0 if is_disabled else 1), done.stdout
     finally:
         minio.end()

@@ -478,7 +478,7 @@ def test_a_minio_is_moved(minio, make_server, tmp_path):
         f"{len(written)} rounds of writes\n", *re.findall(r"(?m)^(?:DIFF|NOTE|\d+ b).*\n", output)
     )
     reported = left(output)
-    assert reported.keys() == {"s3://odd", "s3://odd/cheap", "user carol"}
+    assert reported.keys() == {"s3://odd", "s3://odd/cheap", "user carol", "key dave"}
     assert reported.keys() == left(planned).keys()
     assert "lifecycle" in reported["s3://odd"] and "quota" not in reported["s3://odd"]
     assert not re.search(r"(?m)^(set |deleted |s3://.* -> )", shell(switch, code=1))

@@ -7,15 +7,16 @@ import threading
 
 
 @contextlib.contextmanager
-def proxy(server, tamper):
+def proxy(server, tamper, tamper_request=lambda path, body: body):
     """Forwards requests to a server, and yields its own URL. `tamper` gets the path and the body of
     each response, and returns another body, or None for an error. Like nginx, the proxy hides the
-    name of the server.
+    name of the server. `tamper_request` does the same for each request that has a body.
     """
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            sent = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
+            sent = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            sent = tamper_request(self.path, sent) if sent else None
             with contextlib.closing(http.client.HTTPConnection(*server.address)) as connection:
                 connection.request(self.command, self.path, sent, dict(self.headers))
                 response = connection.getresponse()

@@ -304,6 +304,9 @@ pub struct ImportAccessKey {
     /// Set if the key is a service account. Its user must exist then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<wire::om::ServiceAccount>,
+    /// Whether the key is created disabled, so that it is never accepted until it is enabled.
+    #[serde(default)]
+    pub is_disabled: bool,
 }
 
 impl Endpoint for ImportAccessKey {

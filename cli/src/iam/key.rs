@@ -181,6 +181,7 @@ pub(crate) async fn run(
                 secret_key,
                 expires_ms,
                 service_account,
+                is_disabled: false,
             };
             api.call(import).await?;
             (id, "imported. It has the permissions of its user")

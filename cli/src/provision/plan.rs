@@ -338,6 +338,7 @@ impl Planner<'_> {
                     access_key: id.clone(),
                     secret_key,
                     expires_ms: self.declaration.keys[id].expires_ms,
+                    is_disabled: false,
                 }));
             }
         }

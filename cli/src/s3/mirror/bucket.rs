@@ -43,6 +43,8 @@ use mirror::source::{NeedsCustomerKey, Source, Unreadable};
 
 /// Maximum number of times that a key is looked at again because a copy failed.
 const RETRIES_MAX: u32 = 3;
+/// Number of digest mismatches after which a version on MinIO's drives counts as corrupt.
+const DIGEST_MISMATCHES_MAX: u32 = 2;
 /// Maximum number of errors that are kept for the report. Others are printed at once.
 const ERRORS_MAX: usize = 1000;
 
@@ -492,9 +494,9 @@ impl BucketMirror<'_> {
         for version in missing {
             if !self.args.dry_run {
                 self.report.bar.inc_length(version.size_bytes);
-                let added = self.copier.add(version, to.location(), current.as_deref()).await;
+                let added = self.add_version(version, to, current.as_deref()).await;
                 self.report.bar.inc(version.size_bytes);
-                match added.map_err(|error| self.classify(version, error)) {
+                match added {
                     // Otherwise one lost old version would keep the current one out.
                     Err(error) if is_skipped(&error) => {
                         skipped.get_or_insert(error);
@@ -512,16 +514,26 @@ impl BucketMirror<'_> {
         skipped.map_or(Ok(()), Err)
     }
 
-    /// Returns [`Unreadable`] for a failed copy that can never succeed, and otherwise `error`.
+    /// Copies one version on top of the one with the ETag `current`, and returns the new ETag.
     ///
-    /// Any writer can make MinIO store an arbitrary ETag, and its drives return the same data each
-    /// time. Data from a server may instead have been corrupted in transit.
-    fn classify(&self, version: &VersionEntry, error: anyhow::Error) -> anyhow::Error {
-        if matches!(self.run.source, MirrorSource::Directories(_)) && is_digest_mismatch(&error) {
-            let id = id_of(version);
-            return Unreadable(format!("version {id} does not match its ETag or checksum")).into();
+    /// Fails with [`Unreadable`] if a version on MinIO's drives does not match its digest. Any
+    /// writer can make MinIO store an arbitrary ETag, so such a copy can never succeed. Corruption
+    /// in transit to the target causes the same error, so only a second mismatch counts.
+    async fn add_version(
+        &self,
+        version: &VersionEntry,
+        to: &S3Address,
+        current: Option<&str>,
+    ) -> anyhow::Result<Option<String>> {
+        let is_from_drives = matches!(self.run.source, MirrorSource::Directories(_));
+        for _ in 0..DIGEST_MISMATCHES_MAX {
+            match self.copier.add(version, to.location(), current).await {
+                Err(error) if is_from_drives && is_digest_mismatch(&error) => {}
+                added => return added,
+            }
         }
-        error
+        let id = id_of(version);
+        Err(Unreadable(format!("version {id} does not match its ETag or checksum")).into())
     }
 
     /// Updates the copies of a key, and reports it if it still differs.

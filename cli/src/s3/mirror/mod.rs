@@ -167,33 +167,39 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
             target.admin()?.call(admin_api::GetAccount { account: None }).await?;
         }
 
-        if let (Some(source), Some(scope)) = (source, &scope) {
-            let locations =
-                locations(source, scope, args.target.as_ref(), args.server.json).await?;
-            if let Some(server) = &server
-                && let Some((from, _)) = locations.iter().find(|(from, to)| overlaps(from, to))
-            {
-                require_two_servers(&server.client, target.s3, &from.bucket).await?;
+        let mirror = async {
+            if let (Some(source), Some(scope)) = (source, &scope) {
+                let locations =
+                    locations(source, scope, args.target.as_ref(), args.server.json).await?;
+                if let Some(server) = &server
+                    && let Some((from, _)) = locations.iter().find(|(from, to)| overlaps(from, to))
+                {
+                    require_two_servers(&server.client, target.s3, &from.bucket).await?;
+                }
+
+                let (is_from_minio, provided_key) = (export.is_some(), RefCell::default());
+                MirrorRun {
+                    args: options,
+                    source,
+                    target,
+                    is_from_minio,
+                    provided_key,
+                    report,
+                    cleanup,
+                }
+                .mirror_all(&locations)
+                .await?;
             }
 
-            let (is_from_minio, provided_key) = (export.is_some(), RefCell::default());
-            MirrorRun {
-                args: options,
-                source,
-                target,
-                is_from_minio,
-                provided_key,
-                report,
-                cleanup,
+            // The keys begin to work when the data is there.
+            if let Some(export) = &export {
+                import_users(options, export, source, target.admin()?, report).await?;
             }
-            .mirror_all(&locations)
-            .await?;
-        }
-
-        // The keys begin to work when the data is there.
-        if let Some(export) = &export {
-            import_users(options, export, source, target.admin()?, report).await?;
-        }
+            anyhow::Ok(())
+        };
+        let mirrored = mirror.await;
+        let printed = report.print_deferred_notes();
+        mirrored.and(printed)?;
         Ok(if report.finish()? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     })
     .await;

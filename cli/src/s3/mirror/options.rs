@@ -16,6 +16,7 @@ pub(super) enum Property {
     Settings,
     Quotas,
     AdminActions,
+    DisabledKeys,
 }
 
 #[derive(Debug, Default, Args)]

@@ -105,7 +105,7 @@ impl MirrorReport {
             tracing::info!(note = %printable(&note), "the import from MinIO left a note");
         }
 
-        // A dry run prints a line for each object, so its notes come at the end.
+        // A dry run prints a line for each object, so its notes wait for `print_deferred_notes`.
         let is_kept = totals.notes.len() < ENTRIES_MAX && totals.notes.insert(note.clone());
         if is_kept && totals.dry_run { Ok(()) } else { self.line(&format!("NOTE {note}")) }
     }
@@ -158,6 +158,13 @@ impl MirrorReport {
         }
     }
 
+    /// Prints the notes of a dry run. Call it when the run ends, even with an error.
+    pub(super) fn print_deferred_notes(&self) -> anyhow::Result<()> {
+        let totals = self.totals.borrow();
+        let mut notes = totals.notes.iter().filter(|_| totals.dry_run);
+        notes.try_for_each(|note| self.line(&format!("NOTE {note}")))
+    }
+
     /// Prints the totals. Returns whether nothing differs.
     pub(super) fn finish(&self) -> anyhow::Result<bool> {
         let totals = self.totals.borrow();
@@ -176,9 +183,6 @@ impl MirrorOutcome {
         };
 
         let mut text = String::new();
-        for note in self.notes.iter().filter(|_| self.dry_run) {
-            text += &format!("NOTE {}\n", printable(note));
-        }
         for (bucket, number) in &self.different_by_bucket {
             text += &format!("s3://{}: {number} {different}\n", printable(bucket));
         }

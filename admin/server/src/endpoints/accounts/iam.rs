@@ -463,8 +463,15 @@ async fn create_bucket_if_missing(
 }
 
 async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResult<()> {
-    let ImportAccessKey { account, user, access_key, secret_key, expires_ms, service_account } =
-        request;
+    let ImportAccessKey {
+        account,
+        user,
+        access_key,
+        secret_key,
+        expires_ms,
+        service_account,
+        is_disabled,
+    } = request;
     if let Some(policy) = service_account.as_ref().and_then(|it| it.policy.as_ref()) {
         Policy::parse_stored(policy, om::PolicyDialect::MinioOnly)
             .map_err(|it| invalid_policy(&it))?;
@@ -472,15 +479,20 @@ async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResu
 
     let is_service_account = service_account.is_some();
     let secret = KeySecret::Plain(secret_key);
-    let add = KeyEdit::Add { access_key, secret, expires_ms, service_account };
+    let add = KeyEdit::Add { access_key: access_key.clone(), secret, expires_ms, service_account };
+    let mut key_edits = vec![add];
+    if is_disabled {
+        key_edits.push(KeyEdit::SetActive { access_key, is_active: false });
+    }
+
+    // OM applies all edits of one call atomically.
     let account = account_of(context, &account).await?;
-    let edits = match is_service_account {
-        true if user.is_empty() => {
-            return edit_account(context, account, vec![AccountEdit::Key(add)]).await;
-        }
-        true => vec![Edit::Key(add)],
-        false => vec![Edit::CreateIfMissing, Edit::Key(add)],
-    };
+    if is_service_account && user.is_empty() {
+        let edits = key_edits.into_iter().map(AccountEdit::Key).collect();
+        return edit_account(context, account, edits).await;
+    }
+    let mut edits = if is_service_account { Vec::new() } else { vec![Edit::CreateIfMissing] };
+    edits.extend(key_edits.into_iter().map(Edit::Key));
     edit_user(context, account, user, edits).await.map(drop)
 }
 

@@ -203,7 +203,14 @@ impl<'a> IamImport<'a> {
     }
 
     async fn write_key(&self, user: Option<&str>, key: &ImportedKey) -> anyhow::Result<()> {
-        let Some(secret_key) = key.secret.clone() else { return Ok(()) };
+        let Some(secret_key) = key.secret.clone() else {
+            ensure!(
+                !self.args.wants(Property::DisabledKeys),
+                "it was not imported, because MinIO cannot confirm the key of a disabled user. \
+                 Add --ignore disabled-keys, and create a new key if the user needs one"
+            );
+            return Ok(());
+        };
         let access_key = key.id.clone();
         let existing = self.keys.get(&key.id);
         if let Some(existing) = existing {
@@ -235,11 +242,9 @@ impl<'a> IamImport<'a> {
                 secret_key,
                 expires_ms,
                 service_account,
+                is_disabled: !key.is_active,
             };
             self.api.call(import).await.context("it was not imported")?;
-            if !key.is_active {
-                self.disable(&key.id).await.context("disable it: it works until you do so")?;
-            }
         }
         self.report.updated(format!("the access key {}", key.id))
     }

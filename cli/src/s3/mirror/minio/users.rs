@@ -276,10 +276,6 @@ impl<'a> ImportPlanner<'a> {
         let mut key = key(name, &export.users[name].secret_key, is_active)?;
         if let Some(Unconfirmed::Disabled) = self.unconfirmed.get(name) {
             key.secret = None;
-            self.plan.notes.push(format!(
-                "the exported key of {name} is not imported, because MinIO cannot confirm the key \
-                 of a disabled user"
-            ));
         }
         let position = self.add(user, vec![key])?;
         self.users.insert(name, UserRights { position, policies, is_active });

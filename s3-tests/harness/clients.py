@@ -1,8 +1,9 @@
 """Helpers for boto3: clients, bucket names, expected errors, bodies."""
 
+import array
 import itertools
 import json
-import struct
+import sys
 import uuid
 
 import boto3
@@ -116,5 +117,8 @@ def body_of(s3, bucket, key, **arguments):
 
 def pattern(length, seed=0):
     """Returns bytes that vary with the offset, so that shifted or repeated data is noticed."""
-    numbers = range(seed * 1_000_003, seed * 1_000_003 + length // 8 + 1)
-    return struct.pack(f">{len(numbers)}Q", *numbers)[:length]
+    first = seed * 1_000_003
+    numbers = array.array("Q", range(first, first + length // 8 + 1))
+    if sys.byteorder == "little":
+        numbers.byteswap()
+    return numbers.tobytes()[:length]

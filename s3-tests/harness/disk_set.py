@@ -17,7 +17,13 @@ from harness.waiting import wait_until
 
 DEADLINE_S = 120
 QUICK_REPAIR = merged(
-    SMALL_SIZES, {"scm": {"stale_after": "6s", "dead_after": "8s", "repair_delay": "0s"}}
+    SMALL_SIZES,
+    {
+        "scm": {"stale_after": "6s", "dead_after": "8s", "repair_delay": "0s"},
+        # Tests of disk failures mostly wait for the timeouts above, and every heartbeat of every
+        # disk costs CPU time meanwhile.
+        "datanode": {"heartbeat_interval": "250ms"},
+    },
 )
 SEEDS = itertools.count(1)
 CLIENT_ERRORS = (botocore.exceptions.ClientError, botocore.exceptions.BotoCoreError)
@@ -65,9 +71,9 @@ class DiskServer(Server):
     def status(self):
         return json.loads(admin(self, "status", "--json"))
 
-    def voters(self):
+    def voters(self, status=None):
         """Returns the disks whose voters answer, for each group."""
-        status = self.status()
+        status = status or self.status()
         groups = [status["om_group"], status["scm_group"]]
         return [
             {
@@ -97,7 +103,7 @@ class DiskServer(Server):
             return (
                 working == names
                 and all(group and len(group["members"]) == (members or active) for group in groups)
-                and all(len(voters & names) == active for voters in self.voters())
+                and all(len(voters & names) == active for voters in self.voters(status))
                 and status["summary"].startswith(
                     ("Tolerates 1 disk", "Tolerates 2 disk", "No redundancy: several")
                 )

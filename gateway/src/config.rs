@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::key_writer::WriterConfig;
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use platform::worker::Workers;
 use rpc::http::Throttle;
@@ -136,11 +137,11 @@ pub struct MinioMode {
 }
 
 /// Lists the datanodes of the cluster for a gateway, which cannot ask SCM itself.
-#[async_trait::async_trait]
 pub trait DatanodeList: std::fmt::Debug + Send + Sync {
     /// Returns all datanodes as SCM knows them now.
-    async fn list(&self)
-    -> Result<Vec<wire::scm::operator::DatanodeInfo>, rpc::service::CallError>;
+    fn list(
+        &self,
+    ) -> BoxFuture<'_, Result<Vec<wire::scm::operator::DatanodeInfo>, rpc::service::CallError>>;
 }
 
 /// Where the web console is.

@@ -4,24 +4,31 @@
 use std::fmt;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use rpc::service::CallError;
 use rpc::session::Session;
 use serde_bytes::ByteBuf;
 use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, OpenDataKey, SealDataKey, UserId};
 
 /// Seals and opens data keys by named encryption keys, whose material it never exposes.
-#[async_trait]
 /// # Errors
 ///
 /// Methods return a rejection if the client can correct the problem, and an internal failure if
 /// only an operator can.
 pub trait KeyService: fmt::Debug + Send + Sync {
     /// Seals a data key.
-    async fn seal(&self, key: &str, data_key: &DataKey) -> Result<ByteBuf, CallError>;
+    fn seal<'a>(
+        &'a self,
+        key: &'a str,
+        data_key: &'a DataKey,
+    ) -> BoxFuture<'a, Result<ByteBuf, CallError>>;
 
     /// Opens a data key that was sealed by the same encryption key.
-    async fn open(&self, key: &str, sealed: &ByteBuf) -> Result<DataKey, CallError>;
+    fn open<'a>(
+        &'a self,
+        key: &'a str,
+        sealed: &'a ByteBuf,
+    ) -> BoxFuture<'a, Result<DataKey, CallError>>;
 
     /// Whether this service has sealed a data key, and not OM.
     fn has_sealed(&self, sealed: &[u8]) -> bool;

@@ -2,10 +2,9 @@
 
 use std::fmt;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 /// Verifies the tokens of OpenID Connect providers.
-#[async_trait]
 pub trait WebTokenVerifier: fmt::Debug + Send + Sync {
     /// Returns the claim `iss` of a token. Nothing is verified, and nothing is called.
     fn issuer_of(&self, token: &str) -> Result<String, WebTokenError>;
@@ -13,14 +12,14 @@ pub trait WebTokenVerifier: fmt::Debug + Send + Sync {
     /// Checks that `issuer` has signed the token for one of `client_ids`, and that it is valid now.
     /// `account` has registered the issuer, and `is_of_first_account` says whether that is the
     /// operator's own.
-    async fn verify(
-        &self,
-        token: &str,
-        issuer: &str,
-        client_ids: &[String],
-        account: &str,
+    fn verify<'a>(
+        &'a self,
+        token: &'a str,
+        issuer: &'a str,
+        client_ids: &'a [String],
+        account: &'a str,
         is_of_first_account: bool,
-    ) -> Result<WebToken, WebTokenError>;
+    ) -> BoxFuture<'a, Result<WebToken, WebTokenError>>;
 }
 
 /// What a verified token says.

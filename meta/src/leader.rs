@@ -87,7 +87,7 @@ async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
 mod tests {
     use std::time::Duration;
 
-    use async_trait::async_trait;
+    use futures_util::future::BoxFuture;
     use parking_lot::Mutex;
     use rpc::service::{CallError, OmService, call_om};
     use tempfile::TempDir;
@@ -109,49 +109,53 @@ mod tests {
         synced: Mutex<Vec<Vec<LeaseId>>>,
     }
 
-    #[async_trait]
     impl ScmService for OneLeaseScm {
-        async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-            match request {
-                ScmRequest::SyncLeases(request) => {
-                    self.synced.lock().push(request.held);
-                    let token_keys =
-                        vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
-                    let (end, unknown_to_om) = (Vec::new(), Vec::new());
-                    Ok(ScmReply::SyncLeases(LeasesSynced {
-                        datanodes: 1,
-                        to_reconcile: Vec::new(),
-                        is_unused: true,
-                        end,
-                        unknown_to_om,
-                        token_keys,
-                        is_space_short: false,
-                        wanted_lists: Vec::new(),
-                        coding: Default::default(),
-                    }))
+        fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+            Box::pin(async move {
+                match request {
+                    ScmRequest::SyncLeases(request) => {
+                        self.synced.lock().push(request.held);
+                        let token_keys =
+                            vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
+                        let (end, unknown_to_om) = (Vec::new(), Vec::new());
+                        Ok(ScmReply::SyncLeases(LeasesSynced {
+                            datanodes: 1,
+                            to_reconcile: Vec::new(),
+                            is_unused: true,
+                            end,
+                            unknown_to_om,
+                            token_keys,
+                            is_space_short: false,
+                            wanted_lists: Vec::new(),
+                            coding: Default::default(),
+                        }))
+                    }
+                    ScmRequest::GrantLease(request) => {
+                        let members =
+                            vec![DatanodeAddress { id: DatanodeId::default(), address: None }];
+                        let pipeline = Pipeline {
+                            id: PipelineId(1),
+                            replication: request.replication,
+                            members,
+                        };
+                        Ok(ScmReply::GrantLease(Lease {
+                            id: LeaseId(1),
+                            container: ContainerId(1),
+                            generation: Generation(1),
+                            first: LocalId(1),
+                            count: 65_536,
+                            pipeline,
+                        }))
+                    }
+                    ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),
+                    ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
+                    ScmRequest::TakeOrphanCandidates(_) => {
+                        Ok(ScmReply::TakeOrphanCandidates(Default::default()))
+                    }
+                    ScmRequest::CheckBlocks(_) => Ok(ScmReply::CheckBlocks(true)),
+                    other => panic!("om asked scm {}", other.name()),
                 }
-                ScmRequest::GrantLease(request) => {
-                    let members =
-                        vec![DatanodeAddress { id: DatanodeId::default(), address: None }];
-                    let pipeline =
-                        Pipeline { id: PipelineId(1), replication: request.replication, members };
-                    Ok(ScmReply::GrantLease(Lease {
-                        id: LeaseId(1),
-                        container: ContainerId(1),
-                        generation: Generation(1),
-                        first: LocalId(1),
-                        count: 65_536,
-                        pipeline,
-                    }))
-                }
-                ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),
-                ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
-                ScmRequest::TakeOrphanCandidates(_) => {
-                    Ok(ScmReply::TakeOrphanCandidates(Default::default()))
-                }
-                ScmRequest::CheckBlocks(_) => Ok(ScmReply::CheckBlocks(true)),
-                other => panic!("om asked scm {}", other.name()),
-            }
+            })
         }
     }
 

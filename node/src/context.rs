@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
 use consensus::GroupService;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::task::{self, JoinHandle};
 use platform::worker::{self, Worker, Workers};
@@ -98,13 +98,14 @@ impl NodeContext {
 /// The leader of a group, wherever it runs.
 pub(crate) struct GroupLeader<'a>(pub(crate) &'a Links, pub(crate) Group);
 
-#[async_trait]
 impl GroupService for GroupLeader<'_> {
-    async fn serve(&self, request: GroupRequest) -> Result<GroupReply, Failure> {
-        match self.1 {
-            Group::Om(id) => call_om(&*self.0.om.group(id), request).await.map_err(failure_of),
-            Group::Scm => call_scm(&*self.0.scm, request).await,
-        }
+    fn serve(&self, request: GroupRequest) -> BoxFuture<'_, Result<GroupReply, Failure>> {
+        Box::pin(async move {
+            match self.1 {
+                Group::Om(id) => call_om(&*self.0.om.group(id), request).await.map_err(failure_of),
+                Group::Scm => call_scm(&*self.0.scm, request).await,
+            }
+        })
     }
 }
 

@@ -45,22 +45,21 @@ mod zip_names;
 
 use std::net::IpAddr;
 
-use async_trait::async_trait;
 use axum::extract::Request;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 
 pub use routes::{ROUTES, Route, SIGN_IN, router};
 pub use session::CONSOLE_HEADER;
 pub use single_sign_on::SingleSignOn;
 
 /// The services to which the console passes requests.
-#[async_trait]
 pub trait Backend: Send + Sync {
     /// Handles a request as the S3 port does. `peer` is the other end of the browser's connection.
     /// If the signature is right, the response has the extension [`platform::fair_share::Payer`].
-    async fn s3(&self, request: Request, peer: IpAddr) -> Response;
+    fn s3(&self, request: Request, peer: IpAddr) -> BoxFuture<'_, Response>;
     /// Handles a signed call of the admin API.
-    async fn admin(&self, request: Request) -> Response;
+    fn admin(&self, request: Request) -> BoxFuture<'_, Response>;
 }
 
 /// What the console must know of the server.

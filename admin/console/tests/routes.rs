@@ -6,11 +6,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use futures_util::future::BoxFuture;
 use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, SET_COOKIE};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
@@ -26,37 +26,43 @@ struct FakeBackend {
     seen: Mutex<Vec<http::request::Parts>>,
 }
 
-#[async_trait]
 impl Backend for FakeBackend {
-    async fn s3(&self, request: Request, _: IpAddr) -> Response {
-        let (head, body) = request.into_parts();
-        let authorization = head.headers[AUTHORIZATION].to_str().unwrap().to_owned();
-        let body = to_bytes(body, 100).await.unwrap();
-        let head_type =
-            head.headers.get("x-amz-meta-type").map(|value| value.to_str().unwrap().to_owned());
-        self.seen.lock().push(head);
+    fn s3(&self, request: Request, _: IpAddr) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            let authorization = head.headers[AUTHORIZATION].to_str().unwrap().to_owned();
+            let body = to_bytes(body, 100).await.unwrap();
+            let head_type =
+                head.headers.get("x-amz-meta-type").map(|value| value.to_str().unwrap().to_owned());
+            self.seen.lock().push(head);
 
-        if authorization.contains("Credential=wrong/") {
-            return (StatusCode::FORBIDDEN, "<Error><Code>SignatureDoesNotMatch</Code></Error>")
-                .into_response();
-        }
-        if authorization.contains("Credential=throttled/") {
-            return StatusCode::TOO_MANY_REQUESTS.into_response();
-        }
-        let signer = Extension(Payer::account("account"));
-        if authorization.contains("Credential=limited/") {
-            return (StatusCode::FORBIDDEN, signer, "<Error><Code>AccessDenied</Code></Error>")
-                .into_response();
-        }
-        let content_type = head_type.unwrap_or_else(|| "text/html".to_owned());
-        (signer, [(CONTENT_TYPE, content_type)], body).into_response()
+            if authorization.contains("Credential=wrong/") {
+                return (
+                    StatusCode::FORBIDDEN,
+                    "<Error><Code>SignatureDoesNotMatch</Code></Error>",
+                )
+                    .into_response();
+            }
+            if authorization.contains("Credential=throttled/") {
+                return StatusCode::TOO_MANY_REQUESTS.into_response();
+            }
+            let signer = Extension(Payer::account("account"));
+            if authorization.contains("Credential=limited/") {
+                return (StatusCode::FORBIDDEN, signer, "<Error><Code>AccessDenied</Code></Error>")
+                    .into_response();
+            }
+            let content_type = head_type.unwrap_or_else(|| "text/html".to_owned());
+            (signer, [(CONTENT_TYPE, content_type)], body).into_response()
+        })
     }
 
-    async fn admin(&self, request: Request) -> Response {
-        let (head, _) = request.into_parts();
-        let response = if head.uri.path() == "/api/v1/challenge" { "c0ffee" } else { "{}" };
-        self.seen.lock().push(head);
-        response.into_response()
+    fn admin(&self, request: Request) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            let (head, _) = request.into_parts();
+            let response = if head.uri.path() == "/api/v1/challenge" { "c0ffee" } else { "{}" };
+            self.seen.lock().push(head);
+            response.into_response()
+        })
     }
 }
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use admin::{AdminContext, BackupStream, Backups, Gateways, RootCredentials, api_router};
 use admin_api::signature::{CHALLENGE_PATH, sign};
-use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
@@ -207,281 +207,288 @@ fn key_blocks() -> KeyBlocks {
     KeyBlocks { info: Box::new(info), start: 0, entries: vec![entry(1), entry(2)] }
 }
 
-#[async_trait]
 impl OmService for FakeServices {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        self.calls.lock().push(format!("om {}", request.name()));
-        if let Some(failure) = self.failure.lock().clone() {
-            return Err(failure.into());
-        }
-        if let Some(rejection) = self.rejection.lock().clone() {
-            return Err(rejection.into());
-        }
-        use OmRequest as Q;
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            self.calls.lock().push(format!("om {}", request.name()));
+            if let Some(failure) = self.failure.lock().clone() {
+                return Err(failure.into());
+            }
+            if let Some(rejection) = self.rejection.lock().clone() {
+                return Err(rejection.into());
+            }
+            use OmRequest as Q;
 
-        Ok(match request {
-            Q::ListOmGroups(_) => {
-                let info = |id, is_founded, nodes| om::OmGroupInfo {
-                    id: OmGroupId(id),
-                    record: om::OmGroupRecord { is_founded, nodes, ..Default::default() },
-                };
-                let second = info(1, *self.is_group_1_founded.lock(), vec!["n1".to_owned()]);
-                OmReply::ListOmGroups(vec![info(0, true, Vec::new()), second])
-            }
-            Q::ChangeOmGroups(_) => OmReply::ChangeOmGroups(OmGroupId(1)),
-            Q::ListRateLimits(_) => OmReply::ListRateLimits(Default::default()),
-            Q::PutRateLimits(_) => OmReply::PutRateLimits(()),
-            Q::ListJoinTokens(_) => OmReply::ListJoinTokens(Default::default()),
-            Q::PutJoinTokens(_) => OmReply::PutJoinTokens(()),
-            Q::ListTargets(_) => {
-                let settings = serde_json::json!({"kind": "nats", "url": "nats://host/s"});
-                let target =
-                    serde_json::json!({"name": "t", "settings": settings, "subscriptions": []});
-                OmReply::ListTargets(vec![serde_json::from_value(target).unwrap()])
-            }
-            Q::GetTarget(get) if get.name == "hook" => {
-                let target =
-                    serde_json::json!({"settings": {"kind": "webhook", "url": "http://host/"}});
-                OmReply::GetTarget(Some(serde_json::from_value(target).unwrap()))
-            }
-            Q::GetTarget(_) => OmReply::GetTarget(None),
-            Q::PutTarget(_) => OmReply::PutTarget(()),
-            Q::ChangeTarget(_) => OmReply::ChangeTarget(()),
-            Q::GetGroup(_) => OmReply::GetGroup(group("om")),
-            Q::MembershipChange(_) => OmReply::MembershipChange(()),
-            Q::TransferLeadership(_) => OmReply::TransferLeadership(()),
-            Q::GetOmOverview(_) => OmReply::GetOmOverview(OmOverview {
-                lifecycle_pass_ms: None,
-                volumes: 1,
-                buckets: 1,
-                keys: 2,
-                bytes: 3,
-                sessions: 1,
-                loans: 1,
-                uploads: 0,
-                deletion_backlog: 1,
-                deletion_oldest_ms: Some(1),
-                work_backlog: 0,
-                default_replication: Replication::Three,
-                delete_grace_ms: Some(3_600_000),
-                deletion_bytes: 0,
-                deletion_newest_ms: None,
-                upload_bytes: 0,
-                snapshot_bytes: 0,
-                is_clock_held: false,
-                clock: Default::default(),
-                gateways: self.gateways.lock().clone(),
-            }),
-            Q::ConfirmTime(_) => OmReply::ConfirmTime(TimeConfirmed { now_ms: 1 }),
-            Q::SetDefaultReplication(_) => OmReply::SetDefaultReplication(()),
-            Q::ListEncryptionKeys(_) => OmReply::ListEncryptionKeys(Vec::new()),
-            Q::ChangeEncryptionKey(_) => OmReply::ChangeEncryptionKey(()),
-            Q::WhereKey(_) => OmReply::WhereKey(key_blocks()),
-            Q::GetFeatureLevel(_) => OmReply::GetFeatureLevel(FeatureLevel::newest()),
-            Q::GetLifecyclePaused(_) => OmReply::GetLifecyclePaused(false),
-            Q::GetReconciliation(_) => OmReply::GetReconciliation(Default::default()),
-            Q::StartReconciliation(_) => OmReply::StartReconciliation(()),
-            Q::OpenStore(_) => OmReply::OpenStore(true),
-            Q::ConfirmRestore(_) => OmReply::ConfirmRestore(true),
-            Q::GetLifecycle(_) => OmReply::GetLifecycle(LifecycleStatus {
-                removed: LifecycleCounts::default(),
-                buckets: 0,
-                waiting: 0,
-                bucket: None,
-                key: None,
-                versions_left: 0,
-                left_ms: None,
-                next_ms: None,
-                day_ms: 1,
-                is_paused: false,
-                error: None,
-                is_clock_held: false,
-            }),
-            Q::PauseLifecycle(_) => OmReply::PauseLifecycle(()),
-            Q::PreviewLifecycle(_) => OmReply::PreviewLifecycle(LifecyclePreview {
-                rules: Vec::new(),
-                is_versioned: false,
-                looked_at: 0,
-                next: None,
-            }),
-            Q::ListContainerKeys(_) => OmReply::ListContainerKeys(ContainerKeys {
-                blocks: Vec::new(),
-                is_truncated: false,
-            }),
-            Q::ListDamagedRows(_) => OmReply::ListDamagedRows(DamagedRows::default()),
-            Q::ListKeysOfBlocks(list) => OmReply::ListKeysOfBlocks(
-                list.blocks
-                    .into_iter()
-                    .map(|block| KeyOfBlock {
-                        block,
-                        bucket: Some("abc".into()),
-                        key: Some("k".into()),
-                    })
-                    .collect(),
-            ),
-            Q::DeleteDamagedKey(_) => {
-                OmReply::DeleteDamagedKey(DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 })
-            }
-            Q::CreateVolume(_) => OmReply::CreateVolume(()),
-            Q::SetVolume(_) => OmReply::SetVolume(()),
-            Q::DeleteVolume(_) => OmReply::DeleteVolume(()),
-            Q::ListVolumes(list) => {
-                let names =
-                    ["aaa", "abb", "abc", "abd"].into_iter().filter(|name| **name > *list.after);
-                let volume = |name: &str| VolumeInfo {
-                    name: name.to_owned(),
-                    owner: UserId("root".into()),
-                    created_ms: 1,
-                    quota: Quota::default(),
-                    used_bytes: 0,
+            Ok(match request {
+                Q::ListOmGroups(_) => {
+                    let info = |id, is_founded, nodes| om::OmGroupInfo {
+                        id: OmGroupId(id),
+                        record: om::OmGroupRecord { is_founded, nodes, ..Default::default() },
+                    };
+                    let second = info(1, *self.is_group_1_founded.lock(), vec!["n1".to_owned()]);
+                    OmReply::ListOmGroups(vec![info(0, true, Vec::new()), second])
+                }
+                Q::ChangeOmGroups(_) => OmReply::ChangeOmGroups(OmGroupId(1)),
+                Q::ListRateLimits(_) => OmReply::ListRateLimits(Default::default()),
+                Q::PutRateLimits(_) => OmReply::PutRateLimits(()),
+                Q::ListJoinTokens(_) => OmReply::ListJoinTokens(Default::default()),
+                Q::PutJoinTokens(_) => OmReply::PutJoinTokens(()),
+                Q::ListTargets(_) => {
+                    let settings = serde_json::json!({"kind": "nats", "url": "nats://host/s"});
+                    let target =
+                        serde_json::json!({"name": "t", "settings": settings, "subscriptions": []});
+                    OmReply::ListTargets(vec![serde_json::from_value(target).unwrap()])
+                }
+                Q::GetTarget(get) if get.name == "hook" => {
+                    let target =
+                        serde_json::json!({"settings": {"kind": "webhook", "url": "http://host/"}});
+                    OmReply::GetTarget(Some(serde_json::from_value(target).unwrap()))
+                }
+                Q::GetTarget(_) => OmReply::GetTarget(None),
+                Q::PutTarget(_) => OmReply::PutTarget(()),
+                Q::ChangeTarget(_) => OmReply::ChangeTarget(()),
+                Q::GetGroup(_) => OmReply::GetGroup(group("om")),
+                Q::MembershipChange(_) => OmReply::MembershipChange(()),
+                Q::TransferLeadership(_) => OmReply::TransferLeadership(()),
+                Q::GetOmOverview(_) => OmReply::GetOmOverview(OmOverview {
+                    lifecycle_pass_ms: None,
+                    volumes: 1,
+                    buckets: 1,
+                    keys: 2,
+                    bytes: 3,
+                    sessions: 1,
+                    loans: 1,
+                    uploads: 0,
+                    deletion_backlog: 1,
+                    deletion_oldest_ms: Some(1),
+                    work_backlog: 0,
+                    default_replication: Replication::Three,
+                    delete_grace_ms: Some(3_600_000),
+                    deletion_bytes: 0,
+                    deletion_newest_ms: None,
+                    upload_bytes: 0,
+                    snapshot_bytes: 0,
+                    is_clock_held: false,
+                    clock: Default::default(),
+                    gateways: self.gateways.lock().clone(),
+                }),
+                Q::ConfirmTime(_) => OmReply::ConfirmTime(TimeConfirmed { now_ms: 1 }),
+                Q::SetDefaultReplication(_) => OmReply::SetDefaultReplication(()),
+                Q::ListEncryptionKeys(_) => OmReply::ListEncryptionKeys(Vec::new()),
+                Q::ChangeEncryptionKey(_) => OmReply::ChangeEncryptionKey(()),
+                Q::WhereKey(_) => OmReply::WhereKey(key_blocks()),
+                Q::GetFeatureLevel(_) => OmReply::GetFeatureLevel(FeatureLevel::newest()),
+                Q::GetLifecyclePaused(_) => OmReply::GetLifecyclePaused(false),
+                Q::GetReconciliation(_) => OmReply::GetReconciliation(Default::default()),
+                Q::StartReconciliation(_) => OmReply::StartReconciliation(()),
+                Q::OpenStore(_) => OmReply::OpenStore(true),
+                Q::ConfirmRestore(_) => OmReply::ConfirmRestore(true),
+                Q::GetLifecycle(_) => OmReply::GetLifecycle(LifecycleStatus {
+                    removed: LifecycleCounts::default(),
                     buckets: 0,
-                };
-                OmReply::ListVolumes(names.take(list.max as usize).map(volume).collect())
-            }
-            Q::CreateNamespaceBucket(_) => OmReply::CreateNamespaceBucket(()),
-            Q::SetBucketQuota(_) => OmReply::SetBucketQuota(()),
-            Q::DeleteNamespaceBucket(_) => OmReply::DeleteNamespaceBucket(()),
-            Q::ListNamespaceBuckets(list) => OmReply::ListNamespaceBuckets(vec![NamespaceBucket {
-                om_group: None,
-                is_blocked: false,
-                volume: list.volume.to_string(),
-                name: BucketName::new("abc").unwrap(),
-                owner: UserId("root".into()),
-                created_ms: 1,
-                quota: Quota::default(),
-                keys: 0,
-                used_bytes: 0,
-                replication: None,
-                source: None,
-                hidden: Default::default(),
-            }]),
-            Q::GetSigningKey(_) | Q::SignV2(_) => return Err(Rejection::NoSuchAccessKey.into()),
-            Q::FindUsers(find) => {
-                let user = |name: &om::UserName| match name {
-                    om::UserName::Principal(id) if id != "ci" => Some(om::UserInfo {
-                        id: UserId(id.clone()),
-                        display_name: id.clone(),
-                        email: None,
-                    }),
-                    _ => None,
-                };
-                OmReply::FindUsers(find.names.iter().map(user).collect())
-            }
-            Q::ListAccounts(_) => OmReply::ListAccounts(Vec::new()),
-            Q::GetAccount(get) => OmReply::GetAccount(om::Account {
-                email: None,
-                id: om::account_id(&get.account.0),
-                canonical_id: get.account,
-                name: "root".into(),
-                is_suspended: false,
-                quota: Default::default(),
-                buckets: 0,
-                used_bytes: 0,
-                entities: Default::default(),
-            }),
-            Q::ChangeAccount(_) => OmReply::ChangeAccount(()),
-            Q::InterveneInBucket(_) => OmReply::InterveneInBucket(()),
-            Q::GetEntity(get) => OmReply::GetEntity((get.name != "ci").then(Box::default)),
-            Q::ListEntities(_) => OmReply::ListEntities(Default::default()),
-            Q::ChangeEntities(_) => OmReply::ChangeEntities(None),
-            Q::GetAccessKeys(_) => OmReply::GetAccessKeys(vec![om::AccessKeyInfo {
-                service_account: None,
-                access_key: "AK".into(),
-                user: Some("app".into()),
-                is_active: true,
-                created_ms: 1,
-                expires_ms: None,
-                last_used_ms: None,
-            }]),
-            other => panic!("the admin API does not ask {}", other.name()),
+                    waiting: 0,
+                    bucket: None,
+                    key: None,
+                    versions_left: 0,
+                    left_ms: None,
+                    next_ms: None,
+                    day_ms: 1,
+                    is_paused: false,
+                    error: None,
+                    is_clock_held: false,
+                }),
+                Q::PauseLifecycle(_) => OmReply::PauseLifecycle(()),
+                Q::PreviewLifecycle(_) => OmReply::PreviewLifecycle(LifecyclePreview {
+                    rules: Vec::new(),
+                    is_versioned: false,
+                    looked_at: 0,
+                    next: None,
+                }),
+                Q::ListContainerKeys(_) => OmReply::ListContainerKeys(ContainerKeys {
+                    blocks: Vec::new(),
+                    is_truncated: false,
+                }),
+                Q::ListDamagedRows(_) => OmReply::ListDamagedRows(DamagedRows::default()),
+                Q::ListKeysOfBlocks(list) => OmReply::ListKeysOfBlocks(
+                    list.blocks
+                        .into_iter()
+                        .map(|block| KeyOfBlock {
+                            block,
+                            bucket: Some("abc".into()),
+                            key: Some("k".into()),
+                        })
+                        .collect(),
+                ),
+                Q::DeleteDamagedKey(_) => {
+                    OmReply::DeleteDamagedKey(DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 })
+                }
+                Q::CreateVolume(_) => OmReply::CreateVolume(()),
+                Q::SetVolume(_) => OmReply::SetVolume(()),
+                Q::DeleteVolume(_) => OmReply::DeleteVolume(()),
+                Q::ListVolumes(list) => {
+                    let names = ["aaa", "abb", "abc", "abd"]
+                        .into_iter()
+                        .filter(|name| **name > *list.after);
+                    let volume = |name: &str| VolumeInfo {
+                        name: name.to_owned(),
+                        owner: UserId("root".into()),
+                        created_ms: 1,
+                        quota: Quota::default(),
+                        used_bytes: 0,
+                        buckets: 0,
+                    };
+                    OmReply::ListVolumes(names.take(list.max as usize).map(volume).collect())
+                }
+                Q::CreateNamespaceBucket(_) => OmReply::CreateNamespaceBucket(()),
+                Q::SetBucketQuota(_) => OmReply::SetBucketQuota(()),
+                Q::DeleteNamespaceBucket(_) => OmReply::DeleteNamespaceBucket(()),
+                Q::ListNamespaceBuckets(list) => {
+                    OmReply::ListNamespaceBuckets(vec![NamespaceBucket {
+                        om_group: None,
+                        is_blocked: false,
+                        volume: list.volume.to_string(),
+                        name: BucketName::new("abc").unwrap(),
+                        owner: UserId("root".into()),
+                        created_ms: 1,
+                        quota: Quota::default(),
+                        keys: 0,
+                        used_bytes: 0,
+                        replication: None,
+                        source: None,
+                        hidden: Default::default(),
+                    }])
+                }
+                Q::GetSigningKey(_) | Q::SignV2(_) => return Err(Rejection::NoSuchAccessKey.into()),
+                Q::FindUsers(find) => {
+                    let user = |name: &om::UserName| match name {
+                        om::UserName::Principal(id) if id != "ci" => Some(om::UserInfo {
+                            id: UserId(id.clone()),
+                            display_name: id.clone(),
+                            email: None,
+                        }),
+                        _ => None,
+                    };
+                    OmReply::FindUsers(find.names.iter().map(user).collect())
+                }
+                Q::ListAccounts(_) => OmReply::ListAccounts(Vec::new()),
+                Q::GetAccount(get) => OmReply::GetAccount(om::Account {
+                    email: None,
+                    id: om::account_id(&get.account.0),
+                    canonical_id: get.account,
+                    name: "root".into(),
+                    is_suspended: false,
+                    quota: Default::default(),
+                    buckets: 0,
+                    used_bytes: 0,
+                    entities: Default::default(),
+                }),
+                Q::ChangeAccount(_) => OmReply::ChangeAccount(()),
+                Q::InterveneInBucket(_) => OmReply::InterveneInBucket(()),
+                Q::GetEntity(get) => OmReply::GetEntity((get.name != "ci").then(Box::default)),
+                Q::ListEntities(_) => OmReply::ListEntities(Default::default()),
+                Q::ChangeEntities(_) => OmReply::ChangeEntities(None),
+                Q::GetAccessKeys(_) => OmReply::GetAccessKeys(vec![om::AccessKeyInfo {
+                    service_account: None,
+                    access_key: "AK".into(),
+                    user: Some("app".into()),
+                    is_active: true,
+                    created_ms: 1,
+                    expires_ms: None,
+                    last_used_ms: None,
+                }]),
+                other => panic!("the admin API does not ask {}", other.name()),
+            })
         })
     }
 }
 
-#[async_trait]
 impl ScmService for FakeServices {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        self.calls.lock().push(format!("scm {}", request.name()));
-        if let Some(failure) = self.failure.lock().clone() {
-            return Err(failure);
-        }
-        use ScmRequest as Q;
-
-        Ok(match request {
-            Q::GetGroup(_) => ScmReply::GetGroup(group("scm")),
-            Q::MembershipChange(_) => ScmReply::MembershipChange(()),
-            Q::TransferLeadership(_) => ScmReply::TransferLeadership(()),
-            Q::ListDatanodes(_) => {
-                let mut all = vec![datanode("d1", LivenessInfo::Dead)];
-                for number in 2..=4 {
-                    let mut live = datanode(&format!("d{number}"), LivenessInfo::Live);
-                    live.datanode.id = DatanodeId(Uuid::from_u128(number << 124));
-                    all.push(live);
-                }
-                ScmReply::ListDatanodes(all)
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            self.calls.lock().push(format!("scm {}", request.name()));
+            if let Some(failure) = self.failure.lock().clone() {
+                return Err(failure);
             }
-            Q::SetDatanode(_) => ScmReply::SetDatanode(()),
-            Q::ListContainers(_) => ScmReply::ListContainers(vec![container(1)]),
-            Q::GetContainers(get) => ScmReply::GetContainers(
-                get.containers
-                    .into_iter()
-                    .filter(|id| id.0 == 1)
-                    .map(|id| container(id.0))
-                    .collect(),
-            ),
-            Q::GetCoding(_) => ScmReply::GetCoding(Default::default()),
-            Q::SetCoding(_) => ScmReply::SetCoding(()),
-            Q::SetFailureDomain(_) => ScmReply::SetFailureDomain(()),
-            Q::CloseContainer(_) => ScmReply::CloseContainer(()),
-            Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
-            Q::StartScrub(_) => ScmReply::StartScrub(7),
-            Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
-            Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::newest()),
-            Q::ListProcesses(_) => ScmReply::ListProcesses(Vec::new()),
-            Q::ListNodes(_) => ScmReply::ListNodes(vec![node_record()]),
-            Q::RemoveNode(_) => ScmReply::RemoveNode(()),
-            Q::PauseWorker(_) => ScmReply::PauseWorker(()),
-            Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
-            Q::ListWorkers(_) => ScmReply::ListWorkers(vec![
-                worker_report("m1", 0, "deletion", WorkerActivity::Paused),
-                worker_report("m2", 0, "deletion", WorkerActivity::Idle),
-                worker_report("m3", 60_000, "deletion", WorkerActivity::Paused),
-                worker_report("m4", 0, "lifecycle", WorkerActivity::Paused),
-            ]),
-            Q::GetRepair(_) => ScmReply::GetRepair(RepairInfo {
-                rebuild: None,
-                missing: 1,
-                under_replicated: 2,
-                over_replicated: 0,
-                unhealthy: 0,
-                deleting: 0,
-                copies: Vec::new(),
-                bytes_per_second: 0,
-                misplaced: 0,
-                redundancy: Default::default(),
-                beyond_repair: 0,
-            }),
-            Q::ListUnreadableBlocks(_) => ScmReply::ListUnreadableBlocks(vec![BlockId {
-                container: ContainerId(1),
-                local: LocalId(3),
-            }]),
-            Q::GetRestoreUnconfirmed(_) => ScmReply::GetRestoreUnconfirmed(false),
-            Q::ConfirmRestore(_) => ScmReply::ConfirmRestore(true),
-            Q::GetScmOverview(_) => ScmReply::GetScmOverview(ScmOverview {
-                open: 1,
-                closing: 0,
-                closed: 2,
-                deleting: 0,
-                leases: 1,
-                deletions_pending: 0,
-                awaiting: Vec::new(),
-                awaiting_types: Vec::new(),
-                remedy: None,
-                rebuild_after_ms: 600_000,
-                without_room: Vec::new(),
-                failure_domain: Default::default(),
-            }),
-            other => panic!("the admin API does not ask {}", other.name()),
+            use ScmRequest as Q;
+
+            Ok(match request {
+                Q::GetGroup(_) => ScmReply::GetGroup(group("scm")),
+                Q::MembershipChange(_) => ScmReply::MembershipChange(()),
+                Q::TransferLeadership(_) => ScmReply::TransferLeadership(()),
+                Q::ListDatanodes(_) => {
+                    let mut all = vec![datanode("d1", LivenessInfo::Dead)];
+                    for number in 2..=4 {
+                        let mut live = datanode(&format!("d{number}"), LivenessInfo::Live);
+                        live.datanode.id = DatanodeId(Uuid::from_u128(number << 124));
+                        all.push(live);
+                    }
+                    ScmReply::ListDatanodes(all)
+                }
+                Q::SetDatanode(_) => ScmReply::SetDatanode(()),
+                Q::ListContainers(_) => ScmReply::ListContainers(vec![container(1)]),
+                Q::GetContainers(get) => ScmReply::GetContainers(
+                    get.containers
+                        .into_iter()
+                        .filter(|id| id.0 == 1)
+                        .map(|id| container(id.0))
+                        .collect(),
+                ),
+                Q::GetCoding(_) => ScmReply::GetCoding(Default::default()),
+                Q::SetCoding(_) => ScmReply::SetCoding(()),
+                Q::SetFailureDomain(_) => ScmReply::SetFailureDomain(()),
+                Q::CloseContainer(_) => ScmReply::CloseContainer(()),
+                Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
+                Q::StartScrub(_) => ScmReply::StartScrub(7),
+                Q::GetScrubRequest(_) => ScmReply::GetScrubRequest(7),
+                Q::GetFeatureLevel(_) => ScmReply::GetFeatureLevel(FeatureLevel::newest()),
+                Q::ListProcesses(_) => ScmReply::ListProcesses(Vec::new()),
+                Q::ListNodes(_) => ScmReply::ListNodes(vec![node_record()]),
+                Q::RemoveNode(_) => ScmReply::RemoveNode(()),
+                Q::PauseWorker(_) => ScmReply::PauseWorker(()),
+                Q::ListPausedWorkers(_) => {
+                    ScmReply::ListPausedWorkers(["deletion".to_owned()].into())
+                }
+                Q::ListWorkers(_) => ScmReply::ListWorkers(vec![
+                    worker_report("m1", 0, "deletion", WorkerActivity::Paused),
+                    worker_report("m2", 0, "deletion", WorkerActivity::Idle),
+                    worker_report("m3", 60_000, "deletion", WorkerActivity::Paused),
+                    worker_report("m4", 0, "lifecycle", WorkerActivity::Paused),
+                ]),
+                Q::GetRepair(_) => ScmReply::GetRepair(RepairInfo {
+                    rebuild: None,
+                    missing: 1,
+                    under_replicated: 2,
+                    over_replicated: 0,
+                    unhealthy: 0,
+                    deleting: 0,
+                    copies: Vec::new(),
+                    bytes_per_second: 0,
+                    misplaced: 0,
+                    redundancy: Default::default(),
+                    beyond_repair: 0,
+                }),
+                Q::ListUnreadableBlocks(_) => ScmReply::ListUnreadableBlocks(vec![BlockId {
+                    container: ContainerId(1),
+                    local: LocalId(3),
+                }]),
+                Q::GetRestoreUnconfirmed(_) => ScmReply::GetRestoreUnconfirmed(false),
+                Q::ConfirmRestore(_) => ScmReply::ConfirmRestore(true),
+                Q::GetScmOverview(_) => ScmReply::GetScmOverview(ScmOverview {
+                    open: 1,
+                    closing: 0,
+                    closed: 2,
+                    deleting: 0,
+                    leases: 1,
+                    deletions_pending: 0,
+                    awaiting: Vec::new(),
+                    awaiting_types: Vec::new(),
+                    remedy: None,
+                    rebuild_after_ms: 600_000,
+                    without_room: Vec::new(),
+                    failure_domain: Default::default(),
+                }),
+                other => panic!("the admin API does not ask {}", other.name()),
+            })
         })
     }
 }
@@ -498,59 +505,65 @@ impl Backups for FakeServices {
     }
 }
 
-#[async_trait]
 impl GatewayService for FakeServices {
-    async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
-        self.calls.lock().push(format!("gateway {}", request.name()));
-        if let Some(rejection) = self.rejection.lock().clone() {
-            return Err(rejection.into());
-        }
+    fn handle(&self, request: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>> {
+        Box::pin(async move {
+            self.calls.lock().push(format!("gateway {}", request.name()));
+            if let Some(rejection) = self.rejection.lock().clone() {
+                return Err(rejection.into());
+            }
 
-        Ok(match request {
-            GatewayRequest::ExplainRefusal(request) => {
-                GatewayReply::ExplainRefusal((request.request_id == "1A").then(|| RefusedRequest {
-                    request_id: request.request_id,
-                    why: "no rule allows it".to_owned(),
-                    operation: None,
-                    user: None,
-                    user_id: None,
-                    address: None,
-                    refused_ms: 1,
-                }))
-            }
-            GatewayRequest::CheckAccess(check) => {
-                GatewayReply::CheckAccess(AccessDecision { is_allowed: true, why: check.action })
-            }
-            GatewayRequest::GetCallers(_) => GatewayReply::GetCallers(Default::default()),
-            GatewayRequest::MeasureRequests(_) => GatewayReply::MeasureRequests(Default::default()),
-            GatewayRequest::GetActivity(_) => GatewayReply::GetActivity(Activity {
-                since_ms: clock::now_ms(),
-                periods: Vec::new(),
-            }),
-            GatewayRequest::ListRequests(filter) => {
-                GatewayReply::ListRequests(vec![AnsweredRequest {
-                    principal: None,
-                    obtained_by: None,
-                    resource: None,
-                    details: None,
-                    is_from_console: false,
-                    request_id: "1A".to_owned(),
-                    answered_ms: 1,
-                    took_us: 2,
-                    method: "GET".to_owned(),
-                    operation: None,
-                    bucket: None,
-                    key: Some(filter.text),
-                    status: 404,
-                    error: None,
-                    why: None,
-                    bytes_in: 0,
-                    bytes_out: 0,
-                    user: None,
-                    access_key: None,
-                    address: None,
-                }])
-            }
+            Ok(match request {
+                GatewayRequest::ExplainRefusal(request) => {
+                    GatewayReply::ExplainRefusal((request.request_id == "1A").then(|| {
+                        RefusedRequest {
+                            request_id: request.request_id,
+                            why: "no rule allows it".to_owned(),
+                            operation: None,
+                            user: None,
+                            user_id: None,
+                            address: None,
+                            refused_ms: 1,
+                        }
+                    }))
+                }
+                GatewayRequest::CheckAccess(check) => GatewayReply::CheckAccess(AccessDecision {
+                    is_allowed: true,
+                    why: check.action,
+                }),
+                GatewayRequest::GetCallers(_) => GatewayReply::GetCallers(Default::default()),
+                GatewayRequest::MeasureRequests(_) => {
+                    GatewayReply::MeasureRequests(Default::default())
+                }
+                GatewayRequest::GetActivity(_) => GatewayReply::GetActivity(Activity {
+                    since_ms: clock::now_ms(),
+                    periods: Vec::new(),
+                }),
+                GatewayRequest::ListRequests(filter) => {
+                    GatewayReply::ListRequests(vec![AnsweredRequest {
+                        principal: None,
+                        obtained_by: None,
+                        resource: None,
+                        details: None,
+                        is_from_console: false,
+                        request_id: "1A".to_owned(),
+                        answered_ms: 1,
+                        took_us: 2,
+                        method: "GET".to_owned(),
+                        operation: None,
+                        bucket: None,
+                        key: Some(filter.text),
+                        status: 404,
+                        error: None,
+                        why: None,
+                        bytes_in: 0,
+                        bytes_out: 0,
+                        user: None,
+                        access_key: None,
+                        address: None,
+                    }])
+                }
+            })
         })
     }
 }
@@ -558,10 +571,9 @@ impl GatewayService for FakeServices {
 /// A gateway that does not answer.
 struct UnreachableGateway;
 
-#[async_trait]
 impl GatewayService for UnreachableGateway {
-    async fn handle(&self, _: GatewayRequest) -> Result<GatewayReply, CallError> {
-        Err(Failure::new(Status::Retry, "unreachable").into())
+    fn handle(&self, _: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>> {
+        Box::pin(async move { Err(Failure::new(Status::Retry, "unreachable").into()) })
     }
 }
 
@@ -642,16 +654,17 @@ impl admin::KeyIssuer for FakeIssuer {
     }
 }
 
-#[async_trait]
 impl rpc::service::NodeService for FakeServices {
-    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
-        self.calls.lock().push(format!("node {}", request.name()));
-        let (phase, key) = (KeyPhase::Settled, KeyId::of(&Default::default()));
-        Ok(match request {
-            NodeRequest::AdvanceKey(_) => NodeReply::AdvanceKey(()),
-            NodeRequest::GetRecentLog(_) => NodeReply::GetRecentLog(Vec::new()),
-            NodeRequest::GetSettings(_) => NodeReply::GetSettings(Vec::new()),
-            _ => NodeReply::GetKeyState(KeyState { generation: 0, phase, next: None, key }),
+    fn handle(&self, request: NodeRequest) -> BoxFuture<'_, Result<NodeReply, Failure>> {
+        Box::pin(async move {
+            self.calls.lock().push(format!("node {}", request.name()));
+            let (phase, key) = (KeyPhase::Settled, KeyId::of(&Default::default()));
+            Ok(match request {
+                NodeRequest::AdvanceKey(_) => NodeReply::AdvanceKey(()),
+                NodeRequest::GetRecentLog(_) => NodeReply::GetRecentLog(Vec::new()),
+                NodeRequest::GetSettings(_) => NodeReply::GetSettings(Vec::new()),
+                _ => NodeReply::GetKeyState(KeyState { generation: 0, phase, next: None, key }),
+            })
         })
     }
 }

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use consensus::ReplicaConfig;
 use datanode::{Datanode, DatanodeConfig};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use gateway::GatewayConfig;
 use meta::OmConfig;
 use node::hooks::{DatanodeLinks, Hooks};
@@ -206,15 +206,16 @@ struct FirstGroupTap {
     om: Arc<dyn OmService>,
 }
 
-#[async_trait]
 impl OmService for FirstGroupTap {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let delay = self.log.late_answers.lock().get(request.name()).copied();
-        let outcome = self.om.handle(request).await;
-        if let Some(delay) = delay {
-            sleep(delay).await;
-        }
-        outcome
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let delay = self.log.late_answers.lock().get(request.name()).copied();
+            let outcome = self.om.handle(request).await;
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            outcome
+        })
     }
 }
 
@@ -233,35 +234,36 @@ impl GatewayTap {
     }
 }
 
-#[async_trait]
 impl OmService for GatewayTap {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let (log, begun) = (&self.hooks.log, Instant::now());
-        let (mut committed, mut looked_up) = (Vec::new(), None);
-        match &request {
-            OmRequest::CommitKey(commit) => {
-                committed.clone_from(&commit.blocks);
-                let blocks = commit.blocks.iter().map(|entry| entry.block).collect();
-                log.blocks_of_keys.lock().insert(commit.key.as_str().to_owned(), blocks);
-                self.hold(&commit.key).await;
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let (log, begun) = (&self.hooks.log, Instant::now());
+            let (mut committed, mut looked_up) = (Vec::new(), None);
+            match &request {
+                OmRequest::CommitKey(commit) => {
+                    committed.clone_from(&commit.blocks);
+                    let blocks = commit.blocks.iter().map(|entry| entry.block).collect();
+                    log.blocks_of_keys.lock().insert(commit.key.as_str().to_owned(), blocks);
+                    self.hold(&commit.key).await;
+                }
+                OmRequest::CommitPart(commit) => committed.clone_from(&commit.blocks),
+                OmRequest::LookupKey(lookup) => looked_up = Some(lookup.key.clone()),
+                _ => {}
             }
-            OmRequest::CommitPart(commit) => committed.clone_from(&commit.blocks),
-            OmRequest::LookupKey(lookup) => looked_up = Some(lookup.key.clone()),
-            _ => {}
-        }
 
-        let reply = self.om.handle(request).await?;
-        log.coding.record_commit(&committed);
-        if let OmReply::OpenSession(session) | OmReply::OpenGroupSession(session) = &reply {
-            log.sessions.lock().push(*session);
-        }
-        if let (OmReply::LookupKey(found), Some(key)) = (&reply, looked_up)
-            && let Some(layout) = &found.layout
-        {
-            log.lookups.lock().extend(layout.entries.iter().map(|entry| (entry.block, begun)));
-            self.hold(&key).await;
-        }
-        Ok(reply)
+            let reply = self.om.handle(request).await?;
+            log.coding.record_commit(&committed);
+            if let OmReply::OpenSession(session) | OmReply::OpenGroupSession(session) = &reply {
+                log.sessions.lock().push(*session);
+            }
+            if let (OmReply::LookupKey(found), Some(key)) = (&reply, looked_up)
+                && let Some(layout) = &found.layout
+            {
+                log.lookups.lock().extend(layout.entries.iter().map(|entry| (entry.block, begun)));
+                self.hold(&key).await;
+            }
+            Ok(reply)
+        })
     }
 }
 
@@ -291,33 +293,34 @@ impl ScmTap {
     }
 }
 
-#[async_trait]
 impl ScmService for ScmTap {
-    async fn handle(&self, mut request: ScmRequest) -> Result<ScmReply, Failure> {
-        let log = &self.hooks.log;
-        if let ScmRequest::Heartbeat(heartbeat) = &mut request {
-            heartbeat.disks.iter_mut().for_each(|disk| log.falsify(&mut disk.figures));
-        }
-        let reports = match &request {
-            ScmRequest::Heartbeat(heartbeat) => heartbeat.replicas.clone(),
-            ScmRequest::RegisterDatanode(register) => register.replicas.clone(),
-            ScmRequest::BlocksReadBack(response) => {
-                log.stale_commands.record_read_back(self.disk, response);
-                Vec::new()
+    fn handle(&self, mut request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            let log = &self.hooks.log;
+            if let ScmRequest::Heartbeat(heartbeat) = &mut request {
+                heartbeat.disks.iter_mut().for_each(|disk| log.falsify(&mut disk.figures));
             }
-            _ => Vec::new(),
-        };
+            let reports = match &request {
+                ScmRequest::Heartbeat(heartbeat) => heartbeat.replicas.clone(),
+                ScmRequest::RegisterDatanode(register) => register.replicas.clone(),
+                ScmRequest::BlocksReadBack(response) => {
+                    log.stale_commands.record_read_back(self.disk, response);
+                    Vec::new()
+                }
+                _ => Vec::new(),
+            };
 
-        let mut reply = self.scm.handle(request).await?;
-        let commands = match &mut reply {
-            ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands,
-            ScmReply::RegisterDatanode(registered) => &mut registered.commands,
-            _ => &mut Vec::new(),
-        };
-        log.coding.record_heartbeat(self.disk, &reports, commands);
-        self.check_grace(commands);
-        log.stale_commands.pass(self.disk, &reports, commands);
-        Ok(reply)
+            let mut reply = self.scm.handle(request).await?;
+            let commands = match &mut reply {
+                ScmReply::Heartbeat(heartbeat) => &mut heartbeat.commands,
+                ScmReply::RegisterDatanode(registered) => &mut registered.commands,
+                _ => &mut Vec::new(),
+            };
+            log.coding.record_heartbeat(self.disk, &reports, commands);
+            self.check_grace(commands);
+            log.stale_commands.pass(self.disk, &reports, commands);
+            Ok(reply)
+        })
     }
 }
 
@@ -346,63 +349,76 @@ impl DatanodeTap {
     }
 }
 
-#[async_trait]
 impl DatanodeService for DatanodeTap {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        self.record_write(request.clone(), (self.inner)()?.write_block(request, body)).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            self.record_write(request.clone(), (self.inner)()?.write_block(request, body)).await
+        })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        self.record_write(request.clone(), (self.inner)()?.write_small_block(request, body)).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            self.record_write(request.clone(), (self.inner)()?.write_small_block(request, body))
+                .await
+        })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        self.log.delay().await;
-        (self.inner)()?.read_block(request).await
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move {
+            self.log.delay().await;
+            (self.inner)()?.read_block(request).await
+        })
     }
 
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        let mut disks = (self.inner)()?.probe().await?;
-        disks.iter_mut().for_each(|(_, figures)| self.log.falsify(figures));
-        Ok(disks)
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(async move {
+            let mut disks = (self.inner)()?.probe().await?;
+            disks.iter_mut().for_each(|(_, figures)| self.log.falsify(figures));
+            Ok(disks)
+        })
     }
 
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        if self.is_own {
-            return (self.inner)()?.fetch_replica(request).await;
-        }
-        let (coding, container) = (&self.log.coding, request.container);
-        let is_build = coding.is_build_token(self.disk, &request.token);
-        if let FetchScope::Block { local, .. } = request.scope
-            && !is_build
-        {
-            let block = BlockId { container, local };
-            self.log.stale_commands.record_repair(
-                self.disk,
-                block,
-                !self.log.has_receipt(block, self.disk),
-            );
-        }
-
-        let pieces = (self.inner)()?.fetch_replica(request).await?;
-        if !(is_build && wire::planted::shards_from_om_list()) {
-            return Ok(pieces);
-        }
-        // A datanode cannot ask OM, so this planted bug gives it OM's list here.
-        let committed = coding.committed_in(coding.origin_of(container));
-        Ok(Box::pin(pieces.map(move |mut piece| {
-            if let Ok(ReplicaPiece::SkippedBlocks(ids)) = &mut piece {
-                ids.retain(|local| committed.contains(local));
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            if self.is_own {
+                return (self.inner)()?.fetch_replica(request).await;
             }
-            piece
-        })))
+            let (coding, container) = (&self.log.coding, request.container);
+            let is_build = coding.is_build_token(self.disk, &request.token);
+            if let FetchScope::Block { local, .. } = request.scope
+                && !is_build
+            {
+                let block = BlockId { container, local };
+                self.log.stale_commands.record_repair(
+                    self.disk,
+                    block,
+                    !self.log.has_receipt(block, self.disk),
+                );
+            }
+
+            let pieces = (self.inner)()?.fetch_replica(request).await?;
+            if !(is_build && wire::planted::shards_from_om_list()) {
+                return Ok(pieces);
+            }
+            // A datanode cannot ask OM, so this planted bug gives it OM's list here.
+            let committed = coding.committed_in(coding.origin_of(container));
+            Ok(Box::pin(pieces.map(move |mut piece| {
+                if let Ok(ReplicaPiece::SkippedBlocks(ids)) = &mut piece {
+                    ids.retain(|local| committed.contains(local));
+                }
+                piece
+            })))
+        })
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin_api::Service;
-use async_trait::async_trait;
 use datanode::Datanode;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::task::Spawner;
 use rpc::service::{CallError, OmService, ScmService, call_om, call_scm, wrong_reply};
@@ -154,19 +154,23 @@ impl Registry {
 }
 
 /// A call goes to the group that an id in it names, or else to group 0.
-#[async_trait]
 impl OmService for Registry {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let group = if let Route::Group(id) = request.route() { id } else { OmGroupId::FIRST };
-        self.send(group, request).await
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let group = if let Route::Group(id) = request.route() { id } else { OmGroupId::FIRST };
+            self.send(group, request).await
+        })
     }
 }
 
-#[async_trait]
 impl ScmService for Registry {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        let (leader, _) = self.leader(Service::Scm).await.ok_or_else(no_leader)?;
-        let ReplicaService::Scm(scm) = leader.service.clone() else { unreachable!("it leads SCM") };
-        leader.run(async move { scm.handle(request).await }).await?
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            let (leader, _) = self.leader(Service::Scm).await.ok_or_else(no_leader)?;
+            let ReplicaService::Scm(scm) = leader.service.clone() else {
+                unreachable!("it leads SCM")
+            };
+            leader.run(async move { scm.handle(request).await }).await?
+        })
     }
 }

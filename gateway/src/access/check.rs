@@ -1,11 +1,11 @@
 //! Serves operators' queries: the gateway's recent activity, why a request was denied, and whether
 //! a user may perform an action. Access checks use the same authorizer as real requests.
 
-use async_trait::async_trait;
 use auth::{
     AccessQuery, AccessVerdict, Action, ActionScope, ListingArguments, ObjectAccessInfo,
     RequestProperties, Requester, SignatureInfo, SignatureScheme,
 };
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rpc::service::{CallError, GatewayService};
 use wire::clock::{self, UnixMs};
@@ -45,29 +45,30 @@ struct ValidatedAccessCheck {
     now_ms: UnixMs,
 }
 
-#[async_trait]
 impl GatewayService for Gateway {
-    async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
-        match request {
-            GatewayRequest::ExplainRefusal(request) => {
-                Ok(GatewayReply::ExplainRefusal(self.activity_log.explain(&request.request_id)))
+    fn handle(&self, request: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>> {
+        Box::pin(async move {
+            match request {
+                GatewayRequest::ExplainRefusal(request) => {
+                    Ok(GatewayReply::ExplainRefusal(self.activity_log.explain(&request.request_id)))
+                }
+                GatewayRequest::CheckAccess(check) => {
+                    self.check_access(&check).await.map(GatewayReply::CheckAccess)
+                }
+                GatewayRequest::GetActivity(get) => {
+                    Ok(GatewayReply::GetActivity(self.activity_log.activity(get.span)))
+                }
+                GatewayRequest::GetCallers(_) => Ok(GatewayReply::GetCallers(
+                    self.activity_log.callers.lock().sum(wire::clock::now_ms()),
+                )),
+                GatewayRequest::MeasureRequests(_) => {
+                    Ok(GatewayReply::MeasureRequests(self.measure_requests().await))
+                }
+                GatewayRequest::ListRequests(filter) => {
+                    Ok(GatewayReply::ListRequests(self.activity_log.list(&filter)))
+                }
             }
-            GatewayRequest::CheckAccess(check) => {
-                self.check_access(&check).await.map(GatewayReply::CheckAccess)
-            }
-            GatewayRequest::GetActivity(get) => {
-                Ok(GatewayReply::GetActivity(self.activity_log.activity(get.span)))
-            }
-            GatewayRequest::GetCallers(_) => Ok(GatewayReply::GetCallers(
-                self.activity_log.callers.lock().sum(wire::clock::now_ms()),
-            )),
-            GatewayRequest::MeasureRequests(_) => {
-                Ok(GatewayReply::MeasureRequests(self.measure_requests().await))
-            }
-            GatewayRequest::ListRequests(filter) => {
-                Ok(GatewayReply::ListRequests(self.activity_log.list(&filter)))
-            }
-        }
+        })
     }
 }
 

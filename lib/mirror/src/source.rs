@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, StatusCode};
@@ -59,7 +59,6 @@ impl fmt::Display for NeedsCustomerKey {
 }
 
 /// Read access to buckets and their versions. A failed read is an error, never an empty result.
-#[async_trait]
 pub trait Source: Sync {
     /// Returns its address, for messages.
     fn address(&self) -> String;
@@ -68,47 +67,54 @@ pub trait Source: Sync {
     fn histories<'a>(&'a self, location: Location<'a>, lists_versions: bool) -> Histories<'a>;
 
     /// Returns whether a version exists, without relying on a listing.
-    async fn has_version(&self, bucket: &str, version: &VersionEntry) -> anyhow::Result<bool>;
+    fn has_version<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<bool>>;
 
     /// Returns the headers of a version.
-    async fn head(&self, bucket: &str, version: &VersionEntry) -> anyhow::Result<HeaderMap>;
+    fn head<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<HeaderMap>>;
 
     /// Starts to read a version, or one of its parts, which are numbered from 1. A source that
     /// cannot return parts returns all, without the header `x-amz-mp-parts-count`.
-    async fn read(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
+    fn read<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
         part: Option<u16>,
-    ) -> anyhow::Result<SourceObject>;
+    ) -> BoxFuture<'a, anyhow::Result<SourceObject>>;
 
     /// Returns headers with the checksum of a multipart object, if Ferrozone would calculate the
     /// same one from its parts. `first_part` has the headers of its first part.
-    async fn multipart_checksum(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
-        first_part: &HeaderMap,
-    ) -> anyhow::Result<HeaderMap>;
+    fn multipart_checksum<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+        first_part: &'a HeaderMap,
+    ) -> BoxFuture<'a, anyhow::Result<HeaderMap>>;
 
     /// Returns the tags of a version: names and values.
-    async fn tags(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
-    ) -> anyhow::Result<Vec<(String, String)>>;
+    fn tags<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<Vec<(String, String)>>>;
 
     /// Returns a document about a version or the bucket, such as `retention` or `policy`. It is
     /// empty, or the error is S3's, if none is set.
-    async fn document(
-        &self,
-        bucket: &str,
-        version: Option<&VersionEntry>,
-        name: &str,
-    ) -> anyhow::Result<String>;
+    fn document<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: Option<&'a VersionEntry>,
+        name: &'a str,
+    ) -> BoxFuture<'a, anyhow::Result<String>>;
 }
 
-#[async_trait]
 impl Source for S3Client {
     fn address(&self) -> String {
         self.endpoint().to_string()
@@ -122,58 +128,74 @@ impl Source for S3Client {
         stream::try_unfold(reader, next).boxed()
     }
 
-    async fn has_version(&self, bucket: &str, version: &VersionEntry) -> anyhow::Result<bool> {
-        match self.head_version(bucket, version).await {
-            Err(error) if error.is_not_found() => Ok(false),
-            head => Ok(head.map(|_| true)?),
-        }
+    fn has_version<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<bool>> {
+        Box::pin(async move {
+            match self.head_version(bucket, version).await {
+                Err(error) if error.is_not_found() => Ok(false),
+                head => Ok(head.map(|_| true)?),
+            }
+        })
     }
 
-    async fn head(&self, bucket: &str, version: &VersionEntry) -> anyhow::Result<HeaderMap> {
-        Ok(self.head_version(bucket, version).await.map_err(explained)?.headers)
+    fn head<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<HeaderMap>> {
+        Box::pin(
+            async move { Ok(self.head_version(bucket, version).await.map_err(explained)?.headers) },
+        )
     }
 
-    async fn read(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
+    fn read<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
         part: Option<u16>,
-    ) -> anyhow::Result<SourceObject> {
-        let mut object = self.get_listed(bucket, version, part).await.map_err(explained)?;
-        let headers = std::mem::take(&mut object.head.headers);
-        let body = stream::try_unfold(object, |mut object| async {
-            Ok(object.chunk().await?.map(|chunk| (chunk, object)))
-        });
-        Ok(SourceObject { headers, body: body.boxed() })
+    ) -> BoxFuture<'a, anyhow::Result<SourceObject>> {
+        Box::pin(async move {
+            let mut object = self.get_listed(bucket, version, part).await.map_err(explained)?;
+            let headers = std::mem::take(&mut object.head.headers);
+            let body = stream::try_unfold(object, |mut object| async {
+                Ok(object.chunk().await?.map(|chunk| (chunk, object)))
+            });
+            Ok(SourceObject { headers, body: body.boxed() })
+        })
     }
 
-    async fn multipart_checksum(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
-        first_part: &HeaderMap,
-    ) -> anyhow::Result<HeaderMap> {
-        if first_part.get("x-amz-id-2").is_none_or(|id| id != wire::HOST_ID) {
-            return Ok(HeaderMap::new());
-        }
-        Ok(self.head_version_with_checksum(bucket, version).await.map_err(explained)?.headers)
+    fn multipart_checksum<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+        first_part: &'a HeaderMap,
+    ) -> BoxFuture<'a, anyhow::Result<HeaderMap>> {
+        Box::pin(async move {
+            if first_part.get("x-amz-id-2").is_none_or(|id| id != wire::HOST_ID) {
+                return Ok(HeaderMap::new());
+            }
+            Ok(self.head_version_with_checksum(bucket, version).await.map_err(explained)?.headers)
+        })
     }
 
-    async fn tags(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
-    ) -> anyhow::Result<Vec<(String, String)>> {
-        Ok(self.version_tags(bucket, version).await?)
+    fn tags<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<Vec<(String, String)>>> {
+        Box::pin(async move { Ok(self.version_tags(bucket, version).await?) })
     }
 
-    async fn document(
-        &self,
-        bucket: &str,
-        version: Option<&VersionEntry>,
-        name: &str,
-    ) -> anyhow::Result<String> {
-        Ok(self.get_document(bucket, version, name).await?)
+    fn document<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: Option<&'a VersionEntry>,
+        name: &'a str,
+    ) -> BoxFuture<'a, anyhow::Result<String>> {
+        Box::pin(async move { Ok(self.get_document(bucket, version, name).await?) })
     }
 }
 

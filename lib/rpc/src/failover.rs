@@ -47,7 +47,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use futures_util::StreamExt;
 use futures_util::future::{self, BoxFuture, Either};
@@ -134,11 +133,12 @@ impl OmClient {
     }
 }
 
-#[async_trait]
 impl OmService for OmClient {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let (name, is_repeatable) = (request.name(), request.repeats_safely());
-        self.peers.call(name, is_repeatable, |om| om.handle(request.clone())).await
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let (name, is_repeatable) = (request.name(), request.repeats_safely());
+            self.peers.call(name, is_repeatable, |om| om.handle(request.clone())).await
+        })
     }
 }
 
@@ -168,14 +168,18 @@ impl ScmClient {
     }
 }
 
-#[async_trait]
 impl ScmService for ScmClient {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        let (name, is_repeatable) = (request.name(), request.repeats_safely());
-        let outcome = self.peers.call(name, is_repeatable, |scm| scm.handle(request.clone())).await;
-        outcome.map_err(|error| match error {
-            CallError::Failed(failure) => failure,
-            CallError::Rejected(rejection) => Failure::new(Status::Internal, rejection.to_string()),
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            let (name, is_repeatable) = (request.name(), request.repeats_safely());
+            let outcome =
+                self.peers.call(name, is_repeatable, |scm| scm.handle(request.clone())).await;
+            outcome.map_err(|error| match error {
+                CallError::Failed(failure) => failure,
+                CallError::Rejected(rejection) => {
+                    Failure::new(Status::Internal, rejection.to_string())
+                }
+            })
         })
     }
 }

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use wire::host::HostPort;
 use wire::om::{OmReply, OmRequest};
 use wire::scm::{ScmReply, ScmRequest};
@@ -37,28 +37,30 @@ impl<S: ?Sized> Relay<S> {
     }
 }
 
-#[async_trait]
 impl OmService for Relay<dyn OmService> {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        match self.replica.handle(request.clone()).await {
-            Err(CallError::Failed(failure)) => match self.leader(&failure) {
-                Some(leader) => leader.handle(request).await,
-                None => Err(failure.into()),
-            },
-            outcome => outcome,
-        }
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            match self.replica.handle(request.clone()).await {
+                Err(CallError::Failed(failure)) => match self.leader(&failure) {
+                    Some(leader) => leader.handle(request).await,
+                    None => Err(failure.into()),
+                },
+                outcome => outcome,
+            }
+        })
     }
 }
 
-#[async_trait]
 impl ScmService for Relay<dyn ScmService> {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        match self.replica.handle(request.clone()).await {
-            Err(failure) => match self.leader(&failure) {
-                Some(leader) => leader.handle(request).await,
-                None => Err(failure),
-            },
-            outcome => outcome,
-        }
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            match self.replica.handle(request.clone()).await {
+                Err(failure) => match self.leader(&failure) {
+                    Some(leader) => leader.handle(request).await,
+                    None => Err(failure),
+                },
+                outcome => outcome,
+            }
+        })
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
 use parking_lot::RwLock;
 use wire::cluster::recovery::{NodeCall, NodeReply, NodeRequest};
@@ -53,18 +53,16 @@ impl From<Rejection> for CallError {
 }
 
 /// The Ozone Manager.
-#[async_trait]
 pub trait OmService: Send + Sync + 'static {
     /// Handles one request. A command that was already proposed still runs if the future is
     /// dropped.
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError>;
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>>;
 }
 
 /// The Storage Container Manager.
-#[async_trait]
 pub trait ScmService: Send + Sync + 'static {
     /// Handles one request.
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure>;
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>>;
 }
 
 /// A stream of runs (groups of consecutive chunks), which form one sequence of 64 KiB chunks.
@@ -74,55 +72,59 @@ pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<ChunkRun, Failure>> + Se
 pub type ReplicaStream = Pin<Box<dyn Stream<Item = Result<ReplicaPiece, Failure>> + Send>>;
 
 /// The block service of one data disk.
-#[async_trait]
 pub trait DatanodeService: Send + Sync + 'static {
     /// Writes one block and returns once it is durable. If `body` fails, nothing of the block is
     /// kept.
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure>;
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>>;
 
     /// Writes one block whose bytes are all in `body`. This path is shorter, for small objects.
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure>;
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>>;
 
     /// Reads the chunks that hold the requested range. The first run begins at the chunk that holds
     /// `request.offset`, so the caller must cut off the bytes before it. The datanode checks the
     /// chunk list against the digest, and each chunk against the list before sending it. Over HTTP
     /// the stub checks the chunks again.
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure>;
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>>;
 
     /// Returns its disk's health statistics immediately, even if the disk is busy. Over HTTP it
     /// returns those of all datanodes on the node.
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        Err(Failure::new(Status::Internal, "this datanode cannot be queried"))
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(
+            async move { Err(Failure::new(Status::Internal, "this datanode cannot be queried")) },
+        )
     }
 
     /// Sends a sealed replica or a part of it to another datanode: a head, blocks, an end. Chunks
     /// are checked before they are sent, and damaged ones are skipped.
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let message = format!("container {} cannot be copied from here yet", request.container);
-        Err(Failure::new(Status::Internal, message))
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            let message = format!("container {} cannot be copied from here yet", request.container);
+            Err(Failure::new(Status::Internal, message))
+        })
     }
 }
 
 /// A gateway, as operators call it.
-#[async_trait]
 pub trait GatewayService: Send + Sync + 'static {
     /// Handles one request.
-    async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError>;
+    fn handle(&self, request: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>>;
 }
 
 /// A node with disks, as other nodes and a recovery call it.
-#[async_trait]
 pub trait NodeService: Send + Sync + 'static {
     /// Handles one request.
-    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure>;
+    fn handle(&self, request: NodeRequest) -> BoxFuture<'_, Result<NodeReply, Failure>>;
 }
 
 /// Makes a typed call to a node.
@@ -287,26 +289,25 @@ mod tests {
 
     struct UnreachableDatanode;
 
-    #[async_trait]
     impl DatanodeService for UnreachableDatanode {
-        async fn write_block(
+        fn write_block(
             &self,
             _: WriteBlock,
             _: ChunkStream,
-        ) -> Result<BlockReceipt, Failure> {
-            Err(Failure::new(Status::Retry, "nobody"))
+        ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+            Box::pin(async move { Err(Failure::new(Status::Retry, "nobody")) })
         }
 
-        async fn write_small_block(
+        fn write_small_block(
             &self,
             _: WriteBlock,
             _: ChunkRun,
-        ) -> Result<BlockReceipt, Failure> {
-            Err(Failure::new(Status::Retry, "nobody"))
+        ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+            Box::pin(async move { Err(Failure::new(Status::Retry, "nobody")) })
         }
 
-        async fn read_block(&self, _: ReadBlock) -> Result<ChunkStream, Failure> {
-            Err(Failure::new(Status::Retry, "nobody"))
+        fn read_block(&self, _: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+            Box::pin(async move { Err(Failure::new(Status::Retry, "nobody")) })
         }
     }
 

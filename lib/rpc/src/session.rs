@@ -369,7 +369,7 @@ impl Worker for SessionRenewal {
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-    use async_trait::async_trait;
+    use futures_util::future::BoxFuture;
     use wire::ids::{ContainerId, LocalId};
     use wire::om::{OmReply, OmRequest};
 
@@ -386,33 +386,34 @@ mod tests {
         is_full: AtomicBool,
     }
 
-    #[async_trait]
     impl OmService for FlakyOm {
-        async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-            match request {
-                OmRequest::OpenSession(_) if self.is_full.load(Ordering::SeqCst) => {
-                    Err(Failure::new(Status::DiskFull, "full").into())
-                }
-                OmRequest::OpenSession(_) => {
-                    let id = self.sessions.fetch_add(1, Ordering::SeqCst) + 1;
-                    Ok(OmReply::OpenSession(SessionId(u64::from(id))))
-                }
-                OmRequest::ReleaseBlocks(request) => {
-                    self.seen.lock().push(request.context);
-                    if *self.ended.lock() == Some(request.context.session) {
-                        return Err(Rejection::SessionEnded.into());
+        fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+            Box::pin(async move {
+                match request {
+                    OmRequest::OpenSession(_) if self.is_full.load(Ordering::SeqCst) => {
+                        Err(Failure::new(Status::DiskFull, "full").into())
                     }
-                    if self
-                        .unknowns
-                        .try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
-                        .is_ok()
-                    {
-                        return Err(Failure::new(Status::Unknown, "lost").into());
+                    OmRequest::OpenSession(_) => {
+                        let id = self.sessions.fetch_add(1, Ordering::SeqCst) + 1;
+                        Ok(OmReply::OpenSession(SessionId(u64::from(id))))
                     }
-                    Ok(OmReply::ReleaseBlocks(()))
+                    OmRequest::ReleaseBlocks(request) => {
+                        self.seen.lock().push(request.context);
+                        if *self.ended.lock() == Some(request.context.session) {
+                            return Err(Rejection::SessionEnded.into());
+                        }
+                        if self
+                            .unknowns
+                            .try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1))
+                            .is_ok()
+                        {
+                            return Err(Failure::new(Status::Unknown, "lost").into());
+                        }
+                        Ok(OmReply::ReleaseBlocks(()))
+                    }
+                    other => panic!("unexpected {}", other.name()),
                 }
-                other => panic!("unexpected {}", other.name()),
-            }
+            })
         }
     }
 

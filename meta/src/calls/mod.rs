@@ -27,7 +27,7 @@ mod snapshot;
 mod user;
 mod validate;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use rpc::service::{CallError, OmService};
 use store::ReadView;
 use wire::call::Handler;
@@ -78,48 +78,49 @@ impl Om {
     }
 }
 
-#[async_trait]
 impl OmService for Om {
-    async fn handle(&self, mut request: OmRequest) -> Result<OmReply, CallError> {
-        self.count_request(request.name());
-        validate::validate(&mut request)?;
+    fn handle(&self, mut request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            self.count_request(request.name());
+            validate::validate(&mut request)?;
 
-        if let OmRequest::GetGroup(_) = request {
-            let info = self.group().info();
-            // A replica that waits to be added, or was removed, does not know the group. The caller
-            // must ask another one.
-            if info.is_member() {
-                return Ok(OmReply::GetGroup(info));
-            }
-        }
-
-        let memory = match self.leading() {
-            Err(_) if is_listed_by_followers(&request) => self.memory_of(0),
-            leading => leading?,
-        };
-        if let Some(write_id) = request.write_id() {
-            memory.touch(write_id.session);
-        }
-
-        if !self.config().group.is_first() {
-            Box::pin(self.admit(&memory, &request)).await?;
-        }
-
-        let outcome = request.dispatch(LeaderHandler(self, &memory)).await;
-        match &outcome {
-            Ok(_) => {}
-            Err(CallError::Rejected(rejection)) => {
-                if *rejection == Rejection::NoSuchBucket {
-                    self.check_directory_is_complete(&memory)?;
+            if let OmRequest::GetGroup(_) = request {
+                let info = self.group().info();
+                // A replica that waits to be added, or was removed, does not know the group. The
+                // caller must ask another one.
+                if info.is_member() {
+                    return Ok(OmReply::GetGroup(info));
                 }
-                self.metrics().rejections.increment(1);
             }
-            Err(CallError::Failed(failure)) => {
-                self.metrics().failures.increment(1);
-                tracing::debug!(%failure, "a request got no response");
+
+            let memory = match self.leading() {
+                Err(_) if is_listed_by_followers(&request) => self.memory_of(0),
+                leading => leading?,
+            };
+            if let Some(write_id) = request.write_id() {
+                memory.touch(write_id.session);
             }
-        }
-        outcome
+
+            if !self.config().group.is_first() {
+                Box::pin(self.admit(&memory, &request)).await?;
+            }
+
+            let outcome = request.dispatch(LeaderHandler(self, &memory)).await;
+            match &outcome {
+                Ok(_) => {}
+                Err(CallError::Rejected(rejection)) => {
+                    if *rejection == Rejection::NoSuchBucket {
+                        self.check_directory_is_complete(&memory)?;
+                    }
+                    self.metrics().rejections.increment(1);
+                }
+                Err(CallError::Failed(failure)) => {
+                    self.metrics().failures.increment(1);
+                    tracing::debug!(%failure, "a request got no response");
+                }
+            }
+            outcome
+        })
     }
 }
 

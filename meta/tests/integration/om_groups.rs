@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use rpc::failover::OmClient;
@@ -68,21 +68,23 @@ struct FaultyLink {
     lost: Mutex<Vec<OmRequest>>,
 }
 
-#[async_trait]
 impl OmService for FaultyLink {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let om = self.om.lock().clone().ok_or_else(|| Failure::new(Status::Retry, "stopped"))?;
-        if *self.fault.lock() == Some((request.name(), Fault::Block)) {
-            return Err(Failure::new(Status::Refused, "blocked").into());
-        }
-        let fault = self.fault.lock().take_if(|(call, _)| *call == request.name());
-        let Some((_, fault)) = fault else { return om.handle(request).await };
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let om =
+                self.om.lock().clone().ok_or_else(|| Failure::new(Status::Retry, "stopped"))?;
+            if *self.fault.lock() == Some((request.name(), Fault::Block)) {
+                return Err(Failure::new(Status::Refused, "blocked").into());
+            }
+            let fault = self.fault.lock().take_if(|(call, _)| *call == request.name());
+            let Some((_, fault)) = fault else { return om.handle(request).await };
 
-        self.lost.lock().push(request.clone());
-        if fault == Fault::LoseAnswer {
-            let _ = om.handle(request).await;
-        }
-        Err(Failure::new(Status::Unknown, "lost").into())
+            self.lost.lock().push(request.clone());
+            if fault == Fault::LoseAnswer {
+                let _ = om.handle(request).await;
+            }
+            Err(Failure::new(Status::Unknown, "lost").into())
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use meta::{Om, OmConfig};
 use rpc::service::{ScmService, call_om};
 use tempfile::TempDir;
@@ -26,32 +26,34 @@ struct SharedScm {
     requests: parking_lot::Mutex<Vec<ScmRequest>>,
 }
 
-#[async_trait]
 impl ScmService for SharedScm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        self.requests.lock().push(request.clone());
-        let ScmRequest::ListContainers(page) = request else {
-            return self.fake.handle(request).await.map(|reply| match reply {
-                ScmReply::SyncLeases(synced) => {
-                    ScmReply::SyncLeases(LeasesSynced { is_unused: false, ..synced })
-                }
-                reply => reply,
-            });
-        };
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            self.requests.lock().push(request.clone());
+            let ScmRequest::ListContainers(page) = request else {
+                return self.fake.handle(request).await.map(|reply| match reply {
+                    ScmReply::SyncLeases(synced) => {
+                        ScmReply::SyncLeases(LeasesSynced { is_unused: false, ..synced })
+                    }
+                    reply => reply,
+                });
+            };
 
-        let others = |group| (3..3 * u64::from(PAGE_MAX)).map(move |it| OmGroupId(group).id(it));
-        let ids = others(0).chain([GROUP.id(1), GROUP.id(2)]).chain(others(2)).map(ContainerId);
-        let found = ids.filter(|id| *id > page.after).map(|container| ContainerDetails {
-            container,
-            state: ContainerState::Open,
-            replication: Replication::One,
-            pipeline: Default::default(),
-            created_ms: 0,
-            health: Vec::new(),
-            replicas: Vec::new(),
-            stored_as: None,
-        });
-        Ok(ScmReply::ListContainers(found.take(page.max as usize).collect()))
+            let others =
+                |group| (3..3 * u64::from(PAGE_MAX)).map(move |it| OmGroupId(group).id(it));
+            let ids = others(0).chain([GROUP.id(1), GROUP.id(2)]).chain(others(2)).map(ContainerId);
+            let found = ids.filter(|id| *id > page.after).map(|container| ContainerDetails {
+                container,
+                state: ContainerState::Open,
+                replication: Replication::One,
+                pipeline: Default::default(),
+                created_ms: 0,
+                health: Vec::new(),
+                replicas: Vec::new(),
+                stored_as: None,
+            });
+            Ok(ScmReply::ListContainers(found.take(page.max as usize).collect()))
+        })
     }
 }
 

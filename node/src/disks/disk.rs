@@ -10,9 +10,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use async_trait::async_trait;
 use consensus::BackupFollower;
 use datanode::{Datanode, DatanodeConfig};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::bulkhead::{Bulkhead, run_detached};
 use platform::disk::{DiskIo, OpenMode, is_process_error};
@@ -380,45 +380,57 @@ impl IsolatedDatanode {
     }
 }
 
-#[async_trait]
 impl DatanodeService for IsolatedDatanode {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        let datanode = self.datanode.clone();
-        self.run(async move { datanode.write_block(request, body).await }).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            let datanode = self.datanode.clone();
+            self.run(async move { datanode.write_block(request, body).await }).await
+        })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        let datanode = self.datanode.clone();
-        self.run(async move { datanode.write_small_block(request, body).await }).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            let datanode = self.datanode.clone();
+            self.run(async move { datanode.write_small_block(request, body).await }).await
+        })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        let datanode = self.datanode.clone();
-        let runs = self.run(async move { datanode.read_block(request).await }).await?;
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move {
+            let datanode = self.datanode.clone();
+            let runs = self.run(async move { datanode.read_block(request).await }).await?;
 
-        // A short block has been read already.
-        if runs.size_hint() == (1, Some(1)) {
-            return Ok(runs);
-        }
-        Ok(self.disk.bulkhead.clone().run_stream(runs, self.out_of_service()))
+            // A short block has been read already.
+            if runs.size_hint() == (1, Some(1)) {
+                return Ok(runs);
+            }
+            Ok(self.disk.bulkhead.clone().run_stream(runs, self.out_of_service()))
+        })
     }
 
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        // This never touches the disk, and it must not wait behind calls that do.
-        self.datanode.probe().await
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(async move {
+            // This never touches the disk, and it must not wait behind calls that do.
+            self.datanode.probe().await
+        })
     }
 
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let datanode = self.datanode.clone();
-        let pieces = self.run(async move { datanode.fetch_replica(request).await }).await?;
-        Ok(self.disk.bulkhead.clone().run_stream(pieces, self.out_of_service()))
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            let datanode = self.datanode.clone();
+            let pieces = self.run(async move { datanode.fetch_replica(request).await }).await?;
+            Ok(self.disk.bulkhead.clone().run_stream(pieces, self.out_of_service()))
+        })
     }
 }

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use axum::Router;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
 use gateway::{Gateway, TrustedProxies};
 use platform::worker::{Progress, Spec, Worker};
 use rpc::http::tls::TlsSession;
@@ -68,11 +68,12 @@ fn space_of(datanodes: &[DatanodeInfo]) -> ClusterSpace {
     ClusterSpace { used_bytes: capacity_bytes.saturating_sub(available_bytes), capacity_bytes }
 }
 
-#[async_trait]
 impl GatewayService for LocalGateway {
-    async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
-        let absent = || Failure::new(Status::NotReady, "the gateway is starting or stopping");
-        self.get().ok_or_else(absent)?.handle(request).await
+    fn handle(&self, request: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>> {
+        Box::pin(async move {
+            let absent = || Failure::new(Status::NotReady, "the gateway is starting or stopping");
+            self.get().ok_or_else(absent)?.handle(request).await
+        })
     }
 }
 
@@ -108,17 +109,22 @@ struct LocalBackend {
     is_secure: bool,
 }
 
-#[async_trait]
 impl web_console::Backend for LocalBackend {
-    async fn s3(&self, request: Request, peer: IpAddr) -> Response {
-        match self.gateway.get() {
-            Some(gateway) => gateway.handle_console_request(request, peer, self.is_secure).await,
-            None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
-        }
+    fn s3(&self, request: Request, peer: IpAddr) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            match self.gateway.get() {
+                Some(gateway) => {
+                    gateway.handle_console_request(request, peer, self.is_secure).await
+                }
+                None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+            }
+        })
     }
 
-    async fn admin(&self, mut request: Request) -> Response {
-        describe_origin(&mut request, &self.proxies, self.is_secure, true);
-        self.api.clone().call(request).await
+    fn admin(&self, mut request: Request) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            describe_origin(&mut request, &self.proxies, self.is_secure, true);
+            self.api.clone().call(request).await
+        })
     }
 }

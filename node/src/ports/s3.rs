@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
+use futures_util::future::BoxFuture;
 use gateway::{
     AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
 };
@@ -111,10 +112,9 @@ impl std::fmt::Debug for ScmDatanodes {
     }
 }
 
-#[async_trait::async_trait]
 impl DatanodeList for ScmDatanodes {
-    async fn list(&self) -> Result<Vec<DatanodeInfo>, CallError> {
-        Ok(call_scm(&*self.0, ListDatanodes {}).await?)
+    fn list(&self) -> BoxFuture<'_, Result<Vec<DatanodeInfo>, CallError>> {
+        Box::pin(async move { Ok(call_scm(&*self.0, ListDatanodes {}).await?) })
     }
 }
 

@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context;
-use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::future::BoxFuture;
 use gateway::KeyService;
 use http::{HeaderValue, Request, StatusCode};
 use http_client::{Client, Endpoint, TrustStore, system_authorities};
@@ -151,26 +151,38 @@ impl fmt::Debug for Vault {
     }
 }
 
-#[async_trait]
 impl KeyService for Vault {
-    async fn seal(&self, key: &str, data_key: &DataKey) -> Result<ByteBuf, CallError> {
-        let body = json!({ "plaintext": BASE64_STANDARD.encode(data_key.0) });
-        let sealed = self.call("encrypt", key, &body, "ciphertext").await?;
-        if !self.has_sealed(sealed.as_bytes()) {
-            return Err(
-                Failure::new(Status::Internal, "Vault's response is not a sealed key").into()
-            );
-        }
-        Ok(ByteBuf::from(sealed))
+    fn seal<'a>(
+        &'a self,
+        key: &'a str,
+        data_key: &'a DataKey,
+    ) -> BoxFuture<'a, Result<ByteBuf, CallError>> {
+        Box::pin(async move {
+            let body = json!({ "plaintext": BASE64_STANDARD.encode(data_key.0) });
+            let sealed = self.call("encrypt", key, &body, "ciphertext").await?;
+            if !self.has_sealed(sealed.as_bytes()) {
+                return Err(
+                    Failure::new(Status::Internal, "Vault's response is not a sealed key").into()
+                );
+            }
+            Ok(ByteBuf::from(sealed))
+        })
     }
 
-    async fn open(&self, key: &str, sealed: &ByteBuf) -> Result<DataKey, CallError> {
-        let body = json!({ "ciphertext": String::from_utf8_lossy(sealed) });
-        let plain = self.call("decrypt", key, &body, "plaintext").await?;
-        let plain = BASE64_STANDARD.decode(plain).ok().and_then(|plain| plain.try_into().ok());
-        let key = plain
-            .ok_or_else(|| Failure::new(Status::Internal, "Vault's response is not a data key"))?;
-        Ok(DataKey(key))
+    fn open<'a>(
+        &'a self,
+        key: &'a str,
+        sealed: &'a ByteBuf,
+    ) -> BoxFuture<'a, Result<DataKey, CallError>> {
+        Box::pin(async move {
+            let body = json!({ "ciphertext": String::from_utf8_lossy(sealed) });
+            let plain = self.call("decrypt", key, &body, "plaintext").await?;
+            let plain = BASE64_STANDARD.decode(plain).ok().and_then(|plain| plain.try_into().ok());
+            let key = plain.ok_or_else(|| {
+                Failure::new(Status::Internal, "Vault's response is not a data key")
+            })?;
+            Ok(DataKey(key))
+        })
     }
 
     fn has_sealed(&self, sealed: &[u8]) -> bool {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use gateway::{WebToken, WebTokenError, WebTokenVerifier};
 use oidc::{ClientSettings, IssuerSettings, RelyingParty, Token, Verifier};
 use platform::fs;
@@ -58,24 +58,26 @@ impl WebIdentity {
     }
 }
 
-#[async_trait]
 impl WebTokenVerifier for WebIdentity {
     fn issuer_of(&self, token: &str) -> Result<String, WebTokenError> {
         oidc::issuer_of(token).map_err(refusal)
     }
 
-    async fn verify(
-        &self,
-        token: &str,
-        issuer: &str,
-        client_ids: &[String],
-        account: &str,
+    fn verify<'a>(
+        &'a self,
+        token: &'a str,
+        issuer: &'a str,
+        client_ids: &'a [String],
+        account: &'a str,
         is_of_first_account: bool,
-    ) -> Result<WebToken, WebTokenError> {
-        let verified = self.0.verify(token, issuer, client_ids, account, is_of_first_account).await;
-        let Token { subject, audience, claims, tags, transitive_tag_keys } =
-            verified.map_err(refusal)?;
-        Ok(WebToken { subject, audience, claims, tags, transitive_tag_keys })
+    ) -> BoxFuture<'a, Result<WebToken, WebTokenError>> {
+        Box::pin(async move {
+            let verified =
+                self.0.verify(token, issuer, client_ids, account, is_of_first_account).await;
+            let Token { subject, audience, claims, tags, transitive_tag_keys } =
+                verified.map_err(refusal)?;
+            Ok(WebToken { subject, audience, claims, tags, transitive_tag_keys })
+        })
     }
 }
 

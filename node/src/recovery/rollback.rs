@@ -54,9 +54,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use consensus::GroupService;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use platform::task;
 use platform::worker::{Progress, Spec, Worker};
 use rpc::service::{CallError, ScmService, call_om};
@@ -484,20 +483,22 @@ impl GuardedScm {
     }
 }
 
-#[async_trait]
 impl ScmService for GuardedScm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        let mut reply = self.scm.handle(request).await?;
-        let orders = match &mut reply {
-            ScmReply::Heartbeat(reply) => &mut reply.commands,
-            ScmReply::RegisterDatanode(reply) => &mut reply.commands,
-            _ => return Ok(reply),
-        };
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            let mut reply = self.scm.handle(request).await?;
+            let orders = match &mut reply {
+                ScmReply::Heartbeat(reply) => &mut reply.commands,
+                ScmReply::RegisterDatanode(reply) => &mut reply.commands,
+                _ => return Ok(reply),
+            };
 
-        let needed = orders.iter().filter_map(|order| self.group_to_ask(order)).collect();
-        let accepting = self.accepting(needed).await;
-        orders.retain(|order| self.group_to_ask(order).is_none_or(|it| accepting.contains(&it)));
-        Ok(reply)
+            let needed = orders.iter().filter_map(|order| self.group_to_ask(order)).collect();
+            let accepting = self.accepting(needed).await;
+            orders
+                .retain(|order| self.group_to_ask(order).is_none_or(|it| accepting.contains(&it)));
+            Ok(reply)
+        })
     }
 }
 

@@ -15,11 +15,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use consensus::Leadership;
 use futures_util::FutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
 use platform::bulkhead::Bulkhead;
 use platform::database::scan::ScanSpeed;
@@ -405,57 +404,60 @@ fn is_for_founding(request: &OmRequest, raft_id: u64) -> bool {
     }
 }
 
-#[async_trait]
 impl OmService for Voters {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let kind = match request {
-            OmRequest::GetGroup(_) => CallKind::AnyReplica,
-            OmRequest::TransferLeadership(_) => CallKind::Transfer,
-            _ => CallKind::Leader,
-        };
-        let (replica, Service::Om(om)) = self.choose_for(kind)? else {
-            unreachable!("calls of OM go to its own voters")
-        };
-        let raft_id = replica.member.raft_id;
-        if raft_id < self.serves_from.load(Ordering::Relaxed) && !is_for_founding(&request, raft_id)
-        {
-            let message = format!("{} has not started yet", self.group.name());
-            return Err(Failure::new(Status::Retry, message).into());
-        }
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let kind = match request {
+                OmRequest::GetGroup(_) => CallKind::AnyReplica,
+                OmRequest::TransferLeadership(_) => CallKind::Transfer,
+                _ => CallKind::Leader,
+            };
+            let (replica, Service::Om(om)) = self.choose_for(kind)? else {
+                unreachable!("calls of OM go to its own voters")
+            };
+            let raft_id = replica.member.raft_id;
+            if raft_id < self.serves_from.load(Ordering::Relaxed)
+                && !is_for_founding(&request, raft_id)
+            {
+                let message = format!("{} has not started yet", self.group.name());
+                return Err(Failure::new(Status::Retry, message).into());
+            }
 
-        // An inline replica is the only local one, so there is no other to fail over to.
-        if replica.bulkhead.is_inline() {
-            return om.handle(request).await.map_err(|error| with_hint(error, &om));
-        }
-        let call = async move { om.handle(request).await.map_err(|error| with_hint(error, &om)) };
-        Box::pin(self.isolate_call(kind, &replica, call)).await?
+            // An inline replica is the only local one, so there is no other to fail over to.
+            if replica.bulkhead.is_inline() {
+                return om.handle(request).await.map_err(|error| with_hint(error, &om));
+            }
+            let call =
+                async move { om.handle(request).await.map_err(|error| with_hint(error, &om)) };
+            Box::pin(self.isolate_call(kind, &replica, call)).await?
+        })
     }
 }
 
-#[async_trait]
 impl ScmService for Voters {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        if matches!(request.bare(), ScmRequest::GrantLease(_)) {
-            // This fails only if the sender was dropped, and `self` holds it.
-            let _ = self.grants_leases.subscribe().wait_for(|grants| *grants).await;
-        }
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            if matches!(request.bare(), ScmRequest::GrantLease(_)) {
+                // This fails only if the sender was dropped, and `self` holds it.
+                let _ = self.grants_leases.subscribe().wait_for(|grants| *grants).await;
+            }
 
-        let kind = match request {
-            ScmRequest::GetGroup(_) => CallKind::AnyReplica,
-            ScmRequest::TransferLeadership(_) => CallKind::Transfer,
-            _ => CallKind::Leader,
-        };
-        let (replica, Service::Scm(scm)) = self.choose_for(kind)? else {
-            unreachable!("calls of SCM go to its own voters")
-        };
-        if replica.bulkhead.is_inline() {
-            return scm.handle(request).await;
-        }
-        self.isolate_call(kind, &replica, async move { scm.handle(request).await }).await?
+            let kind = match request {
+                ScmRequest::GetGroup(_) => CallKind::AnyReplica,
+                ScmRequest::TransferLeadership(_) => CallKind::Transfer,
+                _ => CallKind::Leader,
+            };
+            let (replica, Service::Scm(scm)) = self.choose_for(kind)? else {
+                unreachable!("calls of SCM go to its own voters")
+            };
+            if replica.bulkhead.is_inline() {
+                return scm.handle(request).await;
+            }
+            self.isolate_call(kind, &replica, async move { scm.handle(request).await }).await?
+        })
     }
 }
 
-#[async_trait]
 impl PeerEndpoint for Voters {
     fn group(&self) -> &str {
         self.group.name()
@@ -467,14 +469,22 @@ impl PeerEndpoint for Voters {
         running.map(|open| open.endpoint.level()).max().unwrap_or_default()
     }
 
-    async fn receive(&self, batch: Bytes) -> Result<(), Failure> {
-        self.endpoint(consensus::receiver_of_batch(&batch))?.1.receive(batch).await
+    fn receive(&self, batch: Bytes) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            self.endpoint(consensus::receiver_of_batch(&batch))?.1.receive(batch).await
+        })
     }
 
-    async fn receive_snapshot(&self, head: Bytes, body: SnapshotStream) -> Result<(), Failure> {
-        let (replica, endpoint) = self.endpoint(consensus::receiver_of_snapshot(&head))?;
-        let receive = async move { endpoint.receive_snapshot(head, body).await };
-        replica.bulkhead.run(receive).await.unwrap_or_else(|| Err(replica.stopped()))
+    fn receive_snapshot(
+        &self,
+        head: Bytes,
+        body: SnapshotStream,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let (replica, endpoint) = self.endpoint(consensus::receiver_of_snapshot(&head))?;
+            let receive = async move { endpoint.receive_snapshot(head, body).await };
+            replica.bulkhead.run(receive).await.unwrap_or_else(|| Err(replica.stopped()))
+        })
     }
 }
 
@@ -505,7 +515,6 @@ impl Voters {
     }
 }
 
-#[async_trait]
 impl PeerTransport for ReplicaTransport {
     fn send(&self, group: &str, to: &Member, lane: Lane, batch: Bytes) {
         let Some((voters, sender)) = self.sender() else { return };
@@ -525,19 +534,21 @@ impl PeerTransport for ReplicaTransport {
         voters.identity.as_ref().filter(|_| is_remote)?.address_of(node)
     }
 
-    async fn send_snapshot(
-        &self,
-        group: &str,
-        to: &Member,
+    fn send_snapshot<'a>(
+        &'a self,
+        group: &'a str,
+        to: &'a Member,
         head: Bytes,
         body: SnapshotStream,
-    ) -> Result<(), Failure> {
-        let stopped = || Failure::new(Status::Retry, "the sender has stopped");
-        let (voters, sender) = self.sender().ok_or_else(stopped)?;
-        let body = sender.isolate(body);
-        match voters.peers_for(to, &sender.member) {
-            Some(peers) => peers.send_snapshot(group, to, head, body).await,
-            None => voters.receive_snapshot(head, body).await,
-        }
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let stopped = || Failure::new(Status::Retry, "the sender has stopped");
+            let (voters, sender) = self.sender().ok_or_else(stopped)?;
+            let body = sender.isolate(body);
+            match voters.peers_for(to, &sender.member) {
+                Some(peers) => peers.send_snapshot(group, to, head, body).await,
+                None => voters.receive_snapshot(head, body).await,
+            }
+        })
     }
 }

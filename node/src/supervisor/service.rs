@@ -8,8 +8,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::TryStreamExt;
+use futures_util::future::BoxFuture;
 use platform::database::scan::ScanSpeed;
 use platform::disk::{DiskIo, OpenMode};
 use rpc::service::NodeService;
@@ -38,74 +38,80 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The node's implementation of `NodeService`.
 pub(crate) struct NodeEndpoint(pub(crate) Weak<Supervisor>);
 
-#[async_trait]
 impl NodeService for NodeEndpoint {
-    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
-        let supervisor =
-            self.0.upgrade().ok_or_else(|| Failure::new(Status::Retry, "it has stopped"))?;
-        let failed = |error: anyhow::Error| Failure::new(Status::Internal, format!("{error:#}"));
-        let is_replica =
-            |it: &ListBackupFiles| it.disk == replica_as_backup(&supervisor.node.config.node.name);
-        Ok(match request {
-            NodeRequest::SurveyNode(request) => {
-                NodeReply::SurveyNode(supervisor.survey(request.caller))
-            }
-            NodeRequest::FenceNode(FenceNode { watermark }) => {
-                let groups = Vec::from_iter(watermark.groups.keys().cloned()).join(", ");
-                tracing::warn!(
-                    groups,
-                    "the store is being recovered, so this node's metadata is retired"
-                );
-                supervisor.replicas.retire(&watermark).await;
-                supervisor.guard.write_mount_record(&watermark).await;
-                if !supervisor.guard.write_watermarks(&watermark).await {
-                    return Err(Failure::new(Status::Retry, "a disk has not taken the stamp"));
+    fn handle(&self, request: NodeRequest) -> BoxFuture<'_, Result<NodeReply, Failure>> {
+        Box::pin(async move {
+            let supervisor =
+                self.0.upgrade().ok_or_else(|| Failure::new(Status::Retry, "it has stopped"))?;
+            let failed =
+                |error: anyhow::Error| Failure::new(Status::Internal, format!("{error:#}"));
+            let is_replica = |it: &ListBackupFiles| {
+                it.disk == replica_as_backup(&supervisor.node.config.node.name)
+            };
+            Ok(match request {
+                NodeRequest::SurveyNode(request) => {
+                    NodeReply::SurveyNode(supervisor.survey(request.caller))
                 }
-                NodeReply::FenceNode(())
-            }
-            NodeRequest::GetKeyState(_) => {
-                NodeReply::GetKeyState(supervisor.node.keys.identity().state())
-            }
-            NodeRequest::AdvanceKey(step) => {
-                // The step continues if the caller disconnects.
-                let step = platform::task::spawn(async move {
-                    supervisor
-                        .node
-                        .keys
-                        .advance(step, |after| supervisor.node.files.store_key(after))
-                        .await
-                });
-                step.await.map_err(anyhow::Error::from).flatten().map_err(failed)?;
-                NodeReply::AdvanceKey(())
-            }
-            NodeRequest::GetRecentLog(_) => NodeReply::GetRecentLog(crate::logging::recent()),
-            NodeRequest::GetSettings(_) => {
-                NodeReply::GetSettings(supervisor.node.config.settings())
-            }
-            NodeRequest::MeasureNode(request) => {
-                NodeReply::MeasureNode(supervisor.measure(&request.peers).await)
-            }
-            NodeRequest::ListBackupFiles(backup) if is_replica(&backup) => {
-                NodeReply::ListBackupFiles(vec![SNAPSHOT_NAME.to_owned()])
-            }
-            NodeRequest::ReadBackupFile(read) if is_replica(&read.backup) => {
-                NodeReply::ReadBackupFile(
-                    supervisor.read_snapshot(&read.backup.group, read.offset).await?,
-                )
-            }
-            NodeRequest::ListBackupFiles(backup) => {
-                let io = supervisor.backup_at(&backup)?;
-                let names = on_disk(move || Ok(consensus::backup_files(&*io)?)).await;
-                NodeReply::ListBackupFiles(names.map_err(failed)?)
-            }
-            NodeRequest::ReadBackupFile(ReadBackupFile { backup, name, offset }) => {
-                let io = supervisor.backup_at(&backup)?;
-                let read = move || {
-                    anyhow::ensure!(consensus::backup_files(&*io)?.contains(&name), "no such file");
-                    Ok(io.open(&name, OpenMode::Existing)?.read_at(offset, READ_BYTES)?)
-                };
-                NodeReply::ReadBackupFile(ByteBuf::from(on_disk(read).await.map_err(failed)?))
-            }
+                NodeRequest::FenceNode(FenceNode { watermark }) => {
+                    let groups = Vec::from_iter(watermark.groups.keys().cloned()).join(", ");
+                    tracing::warn!(
+                        groups,
+                        "the store is being recovered, so this node's metadata is retired"
+                    );
+                    supervisor.replicas.retire(&watermark).await;
+                    supervisor.guard.write_mount_record(&watermark).await;
+                    if !supervisor.guard.write_watermarks(&watermark).await {
+                        return Err(Failure::new(Status::Retry, "a disk has not taken the stamp"));
+                    }
+                    NodeReply::FenceNode(())
+                }
+                NodeRequest::GetKeyState(_) => {
+                    NodeReply::GetKeyState(supervisor.node.keys.identity().state())
+                }
+                NodeRequest::AdvanceKey(step) => {
+                    // The step continues if the caller disconnects.
+                    let step = platform::task::spawn(async move {
+                        supervisor
+                            .node
+                            .keys
+                            .advance(step, |after| supervisor.node.files.store_key(after))
+                            .await
+                    });
+                    step.await.map_err(anyhow::Error::from).flatten().map_err(failed)?;
+                    NodeReply::AdvanceKey(())
+                }
+                NodeRequest::GetRecentLog(_) => NodeReply::GetRecentLog(crate::logging::recent()),
+                NodeRequest::GetSettings(_) => {
+                    NodeReply::GetSettings(supervisor.node.config.settings())
+                }
+                NodeRequest::MeasureNode(request) => {
+                    NodeReply::MeasureNode(supervisor.measure(&request.peers).await)
+                }
+                NodeRequest::ListBackupFiles(backup) if is_replica(&backup) => {
+                    NodeReply::ListBackupFiles(vec![SNAPSHOT_NAME.to_owned()])
+                }
+                NodeRequest::ReadBackupFile(read) if is_replica(&read.backup) => {
+                    NodeReply::ReadBackupFile(
+                        supervisor.read_snapshot(&read.backup.group, read.offset).await?,
+                    )
+                }
+                NodeRequest::ListBackupFiles(backup) => {
+                    let io = supervisor.backup_at(&backup)?;
+                    let names = on_disk(move || Ok(consensus::backup_files(&*io)?)).await;
+                    NodeReply::ListBackupFiles(names.map_err(failed)?)
+                }
+                NodeRequest::ReadBackupFile(ReadBackupFile { backup, name, offset }) => {
+                    let io = supervisor.backup_at(&backup)?;
+                    let read = move || {
+                        anyhow::ensure!(
+                            consensus::backup_files(&*io)?.contains(&name),
+                            "no such file"
+                        );
+                        Ok(io.open(&name, OpenMode::Existing)?.read_at(offset, READ_BYTES)?)
+                    };
+                    NodeReply::ReadBackupFile(ByteBuf::from(on_disk(read).await.map_err(failed)?))
+                }
+            })
         })
     }
 }

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail};
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -278,7 +278,6 @@ impl MinioDirectories {
     }
 }
 
-#[async_trait]
 impl Source for MinioDirectories {
     fn address(&self) -> String {
         "MinIO's directories".to_owned()
@@ -294,84 +293,102 @@ impl Source for MinioDirectories {
         keys.map_ok(move |key| self.history(location, key, lists_versions)).boxed()
     }
 
-    async fn has_version(&self, bucket: &str, version: &VersionEntry) -> anyhow::Result<bool> {
-        let versions = self.versions(bucket, &version.key).await?;
-        Ok(versions.iter().any(|found| found.id == id_of(version)))
+    fn has_version<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<bool>> {
+        Box::pin(async move {
+            let versions = self.versions(bucket, &version.key).await?;
+            Ok(versions.iter().any(|found| found.id == id_of(version)))
+        })
     }
 
-    async fn head(&self, bucket: &str, version: &VersionEntry) -> anyhow::Result<HeaderMap> {
-        headers_of(&*self.object(bucket, version).await?)
+    fn head<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<HeaderMap>> {
+        Box::pin(async move { headers_of(&*self.object(bucket, version).await?) })
     }
 
-    async fn read(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
+    fn read<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
         part: Option<u16>,
-    ) -> anyhow::Result<SourceObject> {
-        let object = self.object(bucket, version).await?;
-        let mut headers = headers_of(&object)?;
+    ) -> BoxFuture<'a, anyhow::Result<SourceObject>> {
+        Box::pin(async move {
+            let object = self.object(bucket, version).await?;
+            let mut headers = headers_of(&object)?;
 
-        // Parts are counted without the gaps in their numbers, which the ETag does not depend on.
-        // The placeholder only looks like the ETag of an object with one part.
-        let count = object.parts.len();
-        let is_multipart = object.etag.ends_with(&format!("-{count}"))
-            && object.etag != minio_format::PLACEHOLDER_ETAG;
-        let index = part.and_then(|number| usize::from(number).checked_sub(1));
-        let index = index.filter(|index| is_multipart && *index < count);
-        let reader = match index {
-            Some(index) => {
-                headers.insert(PARTS_COUNT, count.into());
-                headers.insert(CONTENT_LENGTH, object.parts[index].size.into());
-                object.read_part(index)
-            }
-            None => object.read(),
-        };
-        Ok(SourceObject { headers, body: chunks(reader, id_of(version).to_owned()) })
+            // Parts are counted without the gaps in their numbers, which the ETag does not depend
+            // on. The placeholder only looks like the ETag of an object with one part.
+            let count = object.parts.len();
+            let is_multipart = object.etag.ends_with(&format!("-{count}"))
+                && object.etag != minio_format::PLACEHOLDER_ETAG;
+            let index = part.and_then(|number| usize::from(number).checked_sub(1));
+            let index = index.filter(|index| is_multipart && *index < count);
+            let reader = match index {
+                Some(index) => {
+                    headers.insert(PARTS_COUNT, count.into());
+                    headers.insert(CONTENT_LENGTH, object.parts[index].size.into());
+                    object.read_part(index)
+                }
+                None => object.read(),
+            };
+            Ok(SourceObject { headers, body: chunks(reader, id_of(version).to_owned()) })
+        })
     }
 
-    async fn multipart_checksum(
-        &self,
-        _: &str,
-        _: &VersionEntry,
-        first_part: &HeaderMap,
-    ) -> anyhow::Result<HeaderMap> {
-        // `read` returns the checksum of the whole object with each part.
-        Ok(first_part.clone())
+    fn multipart_checksum<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a VersionEntry,
+        first_part: &'a HeaderMap,
+    ) -> BoxFuture<'a, anyhow::Result<HeaderMap>> {
+        Box::pin(async move {
+            // `read` returns the checksum of the whole object with each part.
+            Ok(first_part.clone())
+        })
     }
 
-    async fn tags(
-        &self,
-        bucket: &str,
-        version: &VersionEntry,
-    ) -> anyhow::Result<Vec<(String, String)>> {
-        Ok(self.object(bucket, version).await?.tags.clone().into_iter().collect())
+    fn tags<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: &'a VersionEntry,
+    ) -> BoxFuture<'a, anyhow::Result<Vec<(String, String)>>> {
+        Box::pin(async move {
+            Ok(self.object(bucket, version).await?.tags.clone().into_iter().collect())
+        })
     }
 
-    async fn document(
-        &self,
-        bucket: &str,
-        version: Option<&VersionEntry>,
-        name: &str,
-    ) -> anyhow::Result<String> {
-        let Some(version) = version else {
-            let (deployment, bucket) = (self.deployment.clone(), bucket.to_owned());
-            let mut settings =
-                spawn_blocking(move || deployment.bucket_settings(&bucket)).await??;
-            return Ok(settings.documents.remove(name).unwrap_or_default());
-        };
+    fn document<'a>(
+        &'a self,
+        bucket: &'a str,
+        version: Option<&'a VersionEntry>,
+        name: &'a str,
+    ) -> BoxFuture<'a, anyhow::Result<String>> {
+        Box::pin(async move {
+            let Some(version) = version else {
+                let (deployment, bucket) = (self.deployment.clone(), bucket.to_owned());
+                let mut settings =
+                    spawn_blocking(move || deployment.bucket_settings(&bucket)).await??;
+                return Ok(settings.documents.remove(name).unwrap_or_default());
+            };
 
-        let object = self.object(bucket, version).await?;
-        Ok(match (name, &object.retention, object.legal_hold) {
-            ("retention", Some(retention), _) => format!(
-                "<Retention><Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
-                escape(&retention.mode),
-                iso_8601(retention.until)
-            ),
-            ("legal-hold", _, Some(true)) => {
-                "<LegalHold><Status>ON</Status></LegalHold>".to_owned()
-            }
-            _ => String::new(),
+            let object = self.object(bucket, version).await?;
+            Ok(match (name, &object.retention, object.legal_hold) {
+                ("retention", Some(retention), _) => format!(
+                    "<Retention><Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>",
+                    escape(&retention.mode),
+                    iso_8601(retention.until)
+                ),
+                ("legal-hold", _, Some(true)) => {
+                    "<LegalHold><Status>ON</Status></LegalHold>".to_owned()
+                }
+                _ => String::new(),
+            })
         })
     }
 }

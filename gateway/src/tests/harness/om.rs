@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use platform::simulated::SimulatedDisk;
@@ -262,76 +262,79 @@ impl TestOm {
     }
 }
 
-#[async_trait]
 impl OmService for TestOm {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        {
-            let mut state = self.state.lock();
-            state.calls.push(request.name());
-            state.requests.push(format!("{request:?}"));
-            if let Some(status) = state.failure {
-                return Err(Failure::new(status, "open /var/lib/x: permission denied").into());
-            }
-            match &request {
-                OmRequest::TakeLoan(_) if state.lends_nothing => {
-                    return Err(
-                        Failure::new(Status::Retry, "a lease of block ids is awaited").into()
-                    );
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            {
+                let mut state = self.state.lock();
+                state.calls.push(request.name());
+                state.requests.push(format!("{request:?}"));
+                if let Some(status) = state.failure {
+                    return Err(Failure::new(status, "open /var/lib/x: permission denied").into());
                 }
-                OmRequest::CommitKey(commit) => state.commits.push(*commit.clone()),
-                _ => {}
+                match &request {
+                    OmRequest::TakeLoan(_) if state.lends_nothing => {
+                        return Err(
+                            Failure::new(Status::Retry, "a lease of block ids is awaited").into()
+                        );
+                    }
+                    OmRequest::CommitKey(commit) => state.commits.push(*commit.clone()),
+                    _ => {}
+                }
             }
-        }
 
-        self.om.handle(request).await
+            self.om.handle(request).await
+        })
     }
 }
 
 /// An SCM that grants every lease, with a datanode that nobody can reach.
 struct GrantingScm;
 
-#[async_trait]
 impl ScmService for GrantingScm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        match request {
-            ScmRequest::GrantLease(request) => {
-                // Any number is fine, because no block is ever written.
-                let id = wire::random::u64() >> 1;
-                let members = vec![DatanodeAddress { id: DatanodeId::default(), address: None }];
-                Ok(ScmReply::GrantLease(Lease {
-                    id: LeaseId(id),
-                    container: ContainerId(id),
-                    generation: Generation(1),
-                    first: LocalId(1),
-                    count: 65_536,
-                    pipeline: Pipeline {
-                        id: PipelineId(id),
-                        replication: request.replication,
-                        members,
-                    },
-                }))
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            match request {
+                ScmRequest::GrantLease(request) => {
+                    // Any number is fine, because no block is ever written.
+                    let id = wire::random::u64() >> 1;
+                    let members =
+                        vec![DatanodeAddress { id: DatanodeId::default(), address: None }];
+                    Ok(ScmReply::GrantLease(Lease {
+                        id: LeaseId(id),
+                        container: ContainerId(id),
+                        generation: Generation(1),
+                        first: LocalId(1),
+                        count: 65_536,
+                        pipeline: Pipeline {
+                            id: PipelineId(id),
+                            replication: request.replication,
+                            members,
+                        },
+                    }))
+                }
+                ScmRequest::SyncLeases(_) => Ok(ScmReply::SyncLeases(LeasesSynced {
+                    datanodes: 1,
+                    to_reconcile: Vec::new(),
+                    is_unused: true,
+                    end: Vec::new(),
+                    unknown_to_om: Vec::new(),
+                    token_keys: vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }],
+                    is_space_short: false,
+                    wanted_lists: Vec::new(),
+                    coding: Default::default(),
+                })),
+                ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
+                ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),
+                ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
+                ScmRequest::TakeOrphanCandidates(_) => {
+                    Ok(ScmReply::TakeOrphanCandidates(Default::default()))
+                }
+                other => Err(Failure::new(
+                    Status::Internal,
+                    format!("the tests' SCM does not answer {}", other.name()),
+                )),
             }
-            ScmRequest::SyncLeases(_) => Ok(ScmReply::SyncLeases(LeasesSynced {
-                datanodes: 1,
-                to_reconcile: Vec::new(),
-                is_unused: true,
-                end: Vec::new(),
-                unknown_to_om: Vec::new(),
-                token_keys: vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }],
-                is_space_short: false,
-                wanted_lists: Vec::new(),
-                coding: Default::default(),
-            })),
-            ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
-            ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),
-            ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
-            ScmRequest::TakeOrphanCandidates(_) => {
-                Ok(ScmReply::TakeOrphanCandidates(Default::default()))
-            }
-            other => Err(Failure::new(
-                Status::Internal,
-                format!("the tests' SCM does not answer {}", other.name()),
-            )),
-        }
+        })
     }
 }

@@ -18,7 +18,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use platform::bulkhead::run_detached;
 use platform::disk::{BlockFile, DiskIo};
 use store::{Marker, SCRUB_DONE, is_full, remove_if_present, with_causes};
@@ -49,11 +49,10 @@ const SYNC_BYTES: u64 = 2 << 20;
 const SCRUB_BYTES_PER_STEP: u64 = 8 << 20;
 
 /// The calls that nodes make to a group's leader, to check watermarks and to update backups.
-#[async_trait]
 pub trait GroupService: Send + Sync {
     /// Handles one request. Fails if this replica cannot serve it now, for example because it has
     /// stopped.
-    async fn serve(&self, request: GroupRequest) -> Result<GroupReply, Failure>;
+    fn serve(&self, request: GroupRequest) -> BoxFuture<'_, Result<GroupReply, Failure>>;
 }
 
 /// The settings of an automatic backup.

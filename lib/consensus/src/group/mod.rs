@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use platform::database::scan::{ScanShare, ScanSpeed};
 use platform::watch;
@@ -471,7 +471,6 @@ impl<M: StateMachine> Group<M> {
     }
 }
 
-#[async_trait]
 impl<M: StateMachine> PeerEndpoint for Group<M> {
     fn group(&self) -> &str {
         &self.handle.shared.name
@@ -481,49 +480,62 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         self.handle.shared.status.lock().level
     }
 
-    async fn receive(&self, batch: Bytes) -> Result<(), Failure> {
-        let handle = &self.handle;
-        let packet = match decode(&batch, |head| handle.admit(head)) {
-            Ok(packet) => packet,
-            // Treat it as a lost packet. The sender need not know, because a restarted process is
-            // unverified only briefly.
-            Err(UNVERIFIED_SENDER) => return Ok(()),
-            Err(why) => {
-                handle.shared.metrics.packets_refused.increment(1);
-                let text = format!("rejected a batch of messages: {why}");
-                return Err(Failure::new(Status::Invalid, text));
-            }
-        };
+    fn receive(&self, batch: Bytes) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let handle = &self.handle;
+            let packet = match decode(&batch, |head| handle.admit(head)) {
+                Ok(packet) => packet,
+                // Treat it as a lost packet. The sender need not know, because a restarted process
+                // is unverified only briefly.
+                Err(UNVERIFIED_SENDER) => return Ok(()),
+                Err(why) => {
+                    handle.shared.metrics.packets_refused.increment(1);
+                    let text = format!("rejected a batch of messages: {why}");
+                    return Err(Failure::new(Status::Invalid, text));
+                }
+            };
 
-        if let Some(message) = packet.head.out_of_band {
-            handle.receive_out_of_band(&packet.head.from, message);
-            return Ok(());
-        }
-        match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {
-            Ok(()) => Ok(()),
-            // Raft retransmits whatever is still needed.
-            Err(_) => Err(Failure::new(Status::Retry, "this replica is busy or stopping")),
-        }
+            if let Some(message) = packet.head.out_of_band {
+                handle.receive_out_of_band(&packet.head.from, message);
+                return Ok(());
+            }
+            match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {
+                Ok(()) => Ok(()),
+                // Raft retransmits whatever is still needed.
+                Err(_) => Err(Failure::new(Status::Retry, "this replica is busy or stopping")),
+            }
+        })
     }
 
-    async fn receive_snapshot(&self, call: Bytes, body: SnapshotStream) -> Result<(), Failure> {
-        let handle = &self.handle;
-        let incoming = IncomingSnapshot::begin(&handle.incoming, &handle.shared, &call, |head| {
-            handle.admit(head)?;
-            let is_accepted = head.accepted_run_id == handle.shared.run_id;
-            is_accepted.then_some(()).ok_or("its sender has not accepted this node's stamps")
-        });
-        let refused = |why: String| {
-            handle.shared.metrics.packets_refused.increment(1);
-            Failure::new(Status::Invalid, format!("rejected a snapshot: {why}"))
-        };
-        let (message, received) = incoming.map_err(refused)?.receive(&handle.shared, body).await?;
+    fn receive_snapshot(
+        &self,
+        call: Bytes,
+        body: SnapshotStream,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let handle = &self.handle;
+            let incoming =
+                IncomingSnapshot::begin(&handle.incoming, &handle.shared, &call, |head| {
+                    handle.admit(head)?;
+                    let is_accepted = head.accepted_run_id == handle.shared.run_id;
+                    is_accepted
+                        .then_some(())
+                        .ok_or("its sender has not accepted this node's stamps")
+                });
+            let refused = |why: String| {
+                handle.shared.metrics.packets_refused.increment(1);
+                Failure::new(Status::Invalid, format!("rejected a snapshot: {why}"))
+            };
+            let (message, received) =
+                incoming.map_err(refused)?.receive(&handle.shared, body).await?;
 
-        let (reply, outcome) = oneshot::channel();
-        let install = DriverInput::Install(Box::new(InstallRequest { message, received, reply }));
-        let stopped = || Failure::new(Status::Retry, "this replica has stopped");
-        handle.inbox.send(install).await.map_err(|_| stopped())?;
-        outcome.await.unwrap_or_else(|_| Err(stopped()))
+            let (reply, outcome) = oneshot::channel();
+            let install =
+                DriverInput::Install(Box::new(InstallRequest { message, received, reply }));
+            let stopped = || Failure::new(Status::Retry, "this replica has stopped");
+            handle.inbox.send(install).await.map_err(|_| stopped())?;
+            outcome.await.unwrap_or_else(|_| Err(stopped()))
+        })
     }
 }
 

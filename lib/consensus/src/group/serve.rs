@@ -20,8 +20,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use async_trait::async_trait;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use platform::database::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
@@ -38,26 +38,27 @@ use crate::history::HistoryMatch;
 use crate::machine::StateMachine;
 use crate::shared::DriverInput;
 
-#[async_trait]
 impl<M: StateMachine> GroupService for Group<M> {
-    async fn serve(&self, request: GroupRequest) -> Result<GroupReply, Failure> {
-        match request {
-            GroupRequest::VerifyWatermarks(shown) => {
-                self.verify_watermarks(shown).await.map(GroupReply::Verdict)
+    fn serve(&self, request: GroupRequest) -> BoxFuture<'_, Result<GroupReply, Failure>> {
+        Box::pin(async move {
+            match request {
+                GroupRequest::VerifyWatermarks(shown) => {
+                    self.verify_watermarks(shown).await.map(GroupReply::Verdict)
+                }
+                GroupRequest::ReadLog { reader, after, snapshot_index } => {
+                    self.read_log(reader, after, snapshot_index).await
+                }
+                GroupRequest::ReadSnapshot { reader, transfer, piece, is_urgent } => {
+                    let speed = if is_urgent { ScanSpeed::Yielding } else { ScanSpeed::Background };
+                    let begin = || SnapshotTransfer::new(self.backup(speed));
+                    let shared = &self.handle.shared;
+                    let applied = shared.applied_index.load(Ordering::Acquire);
+                    let begin = (piece == 0).then_some((applied, begin));
+                    let transfer = shared.backups.lock().transfer(&reader, transfer, begin);
+                    next_piece(transfer, piece).await
+                }
             }
-            GroupRequest::ReadLog { reader, after, snapshot_index } => {
-                self.read_log(reader, after, snapshot_index).await
-            }
-            GroupRequest::ReadSnapshot { reader, transfer, piece, is_urgent } => {
-                let speed = if is_urgent { ScanSpeed::Yielding } else { ScanSpeed::Background };
-                let begin = || SnapshotTransfer::new(self.backup(speed));
-                let shared = &self.handle.shared;
-                let applied = shared.applied_index.load(Ordering::Acquire);
-                let begin = (piece == 0).then_some((applied, begin));
-                let transfer = shared.backups.lock().transfer(&reader, transfer, begin);
-                next_piece(transfer, piece).await
-            }
-        }
+        })
     }
 }
 

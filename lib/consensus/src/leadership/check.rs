@@ -138,9 +138,9 @@ impl LeaderCheck {
 mod tests {
     use std::sync::Weak;
 
-    use async_trait::async_trait;
     use bytes::Bytes;
     use futures_util::FutureExt;
+    use futures_util::future::BoxFuture;
     use uuid::Uuid;
     use wire::cluster::peer::{Lane, PeerTransport, SnapshotStream};
     use wire::status::Failure;
@@ -159,7 +159,6 @@ mod tests {
         asked: Mutex<Vec<u64>>,
     }
 
-    #[async_trait]
     impl PeerTransport for TestNetwork {
         fn send(&self, _: &str, to: &Member, _: Lane, _: Bytes) {
             self.asked.lock().push(to.raft_id);
@@ -168,14 +167,14 @@ mod tests {
             }
         }
 
-        async fn send_snapshot(
-            &self,
-            _group: &str,
-            _to: &Member,
+        fn send_snapshot<'a>(
+            &'a self,
+            _group: &'a str,
+            _to: &'a Member,
             _head: Bytes,
             _body: SnapshotStream,
-        ) -> Result<(), Failure> {
-            unreachable!("a read sends no snapshot")
+        ) -> BoxFuture<'a, Result<(), Failure>> {
+            Box::pin(async move { unreachable!("a read sends no snapshot") })
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use consensus::{Group, GroupConfig, GroupStatus, ProposeError, RestoreError};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use platform::disk::{DiskIo, OpenMode};
 use platform::simulated::SimulatedDisk;
@@ -477,7 +478,6 @@ impl DirectTransport {
     }
 }
 
-#[async_trait::async_trait]
 impl PeerTransport for DirectTransport {
     fn send(&self, _group: &str, to: &Member, _: wire::cluster::peer::Lane, batch: Bytes) {
         if let Some(endpoint) = self.endpoint(to.raft_id) {
@@ -487,17 +487,19 @@ impl PeerTransport for DirectTransport {
         }
     }
 
-    async fn send_snapshot(
-        &self,
-        _group: &str,
-        to: &Member,
+    fn send_snapshot<'a>(
+        &'a self,
+        _group: &'a str,
+        to: &'a Member,
         head: Bytes,
         body: SnapshotStream,
-    ) -> Result<(), Failure> {
-        match self.endpoint(to.raft_id) {
-            Some(endpoint) => endpoint.receive_snapshot(head, body).await,
-            None => Err(Failure::new(Status::Retry, "the way is cut")),
-        }
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            match self.endpoint(to.raft_id) {
+                Some(endpoint) => endpoint.receive_snapshot(head, body).await,
+                None => Err(Failure::new(Status::Retry, "the way is cut")),
+            }
+        })
     }
 }
 

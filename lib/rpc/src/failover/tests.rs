@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::session::Session;
+use futures_util::future::BoxFuture;
 use proptest::prelude::*;
 use wire::ids::SessionId;
 use wire::names::BucketName;
@@ -54,39 +55,44 @@ impl FakePeer {
     }
 }
 
-#[async_trait]
 impl OmService for FakePeer {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let effect = || self.effects.fetch_add(1, Ordering::SeqCst);
-        match self.next() {
-            PeerBehaviour::Leads(delay_ms) => {
-                effect();
-                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-                match request {
-                    OmRequest::OpenSession(_) => Ok(OmReply::OpenSession(SessionId(1))),
-                    OmRequest::ReleaseBlocks(_) => Ok(OmReply::ReleaseBlocks(())),
-                    OmRequest::CreateVolume(_) => Ok(OmReply::CreateVolume(())),
-                    other => panic!("unexpected {}", other.name()),
-                }
-            }
-            PeerBehaviour::Follows(hint) => Err(Failure::not_leader(hint.map(address)).into()),
-            PeerBehaviour::Away => Err(Failure::new(Status::Retry, "connection refused").into()),
-            PeerBehaviour::LosesAnswer(delay_ms) => {
-                effect();
-                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-                Err(Failure::new(Status::Unknown, "connection reset").into())
-            }
-            PeerBehaviour::Swallows { has_effect } => {
-                if has_effect {
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let effect = || self.effects.fetch_add(1, Ordering::SeqCst);
+            match self.next() {
+                PeerBehaviour::Leads(delay_ms) => {
                     effect();
+                    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                    match request {
+                        OmRequest::OpenSession(_) => Ok(OmReply::OpenSession(SessionId(1))),
+                        OmRequest::ReleaseBlocks(_) => Ok(OmReply::ReleaseBlocks(())),
+                        OmRequest::CreateVolume(_) => Ok(OmReply::CreateVolume(())),
+                        other => panic!("unexpected {}", other.name()),
+                    }
                 }
-                // A transport gives up too, in the end.
-                tokio::time::sleep(Duration::from_secs(30)).await;
-                Err(Failure::new(Status::Unknown, "no answer in time").into())
+                PeerBehaviour::Follows(hint) => Err(Failure::not_leader(hint.map(address)).into()),
+                PeerBehaviour::Away => {
+                    Err(Failure::new(Status::Retry, "connection refused").into())
+                }
+                PeerBehaviour::LosesAnswer(delay_ms) => {
+                    effect();
+                    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                    Err(Failure::new(Status::Unknown, "connection reset").into())
+                }
+                PeerBehaviour::Swallows { has_effect } => {
+                    if has_effect {
+                        effect();
+                    }
+                    // A transport gives up too, in the end.
+                    tokio::time::sleep(Duration::from_secs(30)).await;
+                    Err(Failure::new(Status::Unknown, "no answer in time").into())
+                }
+                PeerBehaviour::SessionEnded => Err(Rejection::SessionEnded.into()),
+                PeerBehaviour::Denies => {
+                    Err(Failure::new(Status::Denied, "the clock is off").into())
+                }
             }
-            PeerBehaviour::SessionEnded => Err(Rejection::SessionEnded.into()),
-            PeerBehaviour::Denies => Err(Failure::new(Status::Denied, "the clock is off").into()),
-        }
+        })
     }
 }
 
@@ -293,10 +299,9 @@ async fn leader_that_was_added_later_is_reached() {
 /// Returns a client that cannot reach the peers in `cut`, although these still reach one another.
 fn client_behind_a_cut(group: &FakePeers, cut: Vec<usize>) -> Arc<OmClient> {
     struct UnreachableOm;
-    #[async_trait]
     impl OmService for UnreachableOm {
-        async fn handle(&self, _: OmRequest) -> Result<OmReply, CallError> {
-            std::future::pending().await
+        fn handle(&self, _: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+            Box::pin(async move { std::future::pending().await })
         }
     }
 
@@ -382,17 +387,18 @@ async fn leader_is_followed_after_more_replacements_than_peers_are_known() {
     // The peers lead one after the other. Each is replaced and never comes back.
     let leader = Arc::new(Mutex::new(0));
     struct ReplacedOm(usize, Arc<Mutex<usize>>);
-    #[async_trait]
     impl OmService for ReplacedOm {
-        async fn handle(&self, _: OmRequest) -> Result<OmReply, CallError> {
-            let leader = *self.1.lock();
-            if self.0 == leader {
-                return Ok(OmReply::ReleaseBlocks(()));
-            }
-            // The previous leader still names the current one. Older ones are gone.
-            Err(match self.0 + 1 == leader {
-                true => Failure::not_leader(Some(address(leader))).into(),
-                false => Failure::new(Status::Retry, "connection refused").into(),
+        fn handle(&self, _: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+            Box::pin(async move {
+                let leader = *self.1.lock();
+                if self.0 == leader {
+                    return Ok(OmReply::ReleaseBlocks(()));
+                }
+                // The previous leader still names the current one. Older ones are gone.
+                Err(match self.0 + 1 == leader {
+                    true => Failure::not_leader(Some(address(leader))).into(),
+                    false => Failure::new(Status::Retry, "connection refused").into(),
+                })
             })
         }
     }

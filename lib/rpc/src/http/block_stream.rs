@@ -22,13 +22,13 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::Router;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{post, put};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use http::{Method, Request};
 use tokio::time::timeout;
@@ -148,73 +148,85 @@ impl DatanodeStub {
     }
 }
 
-#[async_trait]
 impl DatanodeService for DatanodeStub {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         mut body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        if is_short(&request) {
-            let (mut runs, mut bytes) = (Vec::new(), 0);
-            while let Some(run) = body.next().await {
-                let run = run?;
-                bytes += run.data.len() as u64;
-                if bytes > request.length {
-                    return Err(too_long());
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            if is_short(&request) {
+                let (mut runs, mut bytes) = (Vec::new(), 0);
+                while let Some(run) = body.next().await {
+                    let run = run?;
+                    bytes += run.data.len() as u64;
+                    if bytes > request.length {
+                        return Err(too_long());
+                    }
+                    runs.push(run);
                 }
-                runs.push(run);
+                return self.write_short_block(request, runs).await;
             }
-            return self.write_short_block(request, runs).await;
-        }
 
-        let target = UploadTarget {
-            peer: &self.peer,
-            method: &Method::PUT,
-            path: &self.target(WRITE_PATH),
-            receipt_deadline: WRITE_DEADLINE,
-            is_eager: true,
-        };
-        self.transport.upload(target, request.encode().into(), body).await
+            let target = UploadTarget {
+                peer: &self.peer,
+                method: &Method::PUT,
+                path: &self.target(WRITE_PATH),
+                receipt_deadline: WRITE_DEADLINE,
+                is_eager: true,
+            };
+            self.transport.upload(target, request.encode().into(), body).await
+        })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        let runs = if body.data.is_empty() { Vec::new() } else { vec![body] };
-        self.write_short_block(request, runs).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            let runs = if body.data.is_empty() { Vec::new() } else { vec![body] };
+            self.write_short_block(request, runs).await
+        })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        let is_long = request.length > CHUNK_RUN_BYTES_MAX as u64;
-        let traffic = if is_long { Traffic::BulkDownload } else { Traffic::Calls };
-        let response = self.send_request(traffic, READ_PATH, request.encode().into()).await?;
-        let mut frames = response.frames();
-        let first = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
-        let rest = stream::try_unfold(frames, |mut frames| async move {
-            let run = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
-            Ok(run.map(|run| (run, frames)))
-        });
-        match first {
-            Some(run) => Ok(Box::pin(stream::iter([Ok(run)]).chain(rest))),
-            None => Ok(Box::pin(stream::empty())),
-        }
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move {
+            let is_long = request.length > CHUNK_RUN_BYTES_MAX as u64;
+            let traffic = if is_long { Traffic::BulkDownload } else { Traffic::Calls };
+            let response = self.send_request(traffic, READ_PATH, request.encode().into()).await?;
+            let mut frames = response.frames();
+            let first = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
+            let rest = stream::try_unfold(frames, |mut frames| async move {
+                let run = next_run(&mut frames, READ_IDLE_DEADLINE, Status::Corrupt).await?;
+                Ok(run.map(|run| (run, frames)))
+            });
+            match first {
+                Some(run) => Ok(stream::iter([Ok(run)]).chain(rest).boxed()),
+                None => Ok(stream::empty().boxed()),
+            }
+        })
     }
 
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        let probe = Probe::default().encode().into();
-        let reply = self.send_request(Traffic::Calls, PROBE_PATH, probe).await?;
-        let bytes = timeout(READ_IDLE_DEADLINE, reply.collect(MESSAGE_BYTES_MAX)).await;
-        let reply = decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??);
-        only_failure(reply).map(|reply: ProbeReply| reply.disks)
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(async move {
+            let probe = Probe::default().encode().into();
+            let reply = self.send_request(Traffic::Calls, PROBE_PATH, probe).await?;
+            let bytes = timeout(READ_IDLE_DEADLINE, reply.collect(MESSAGE_BYTES_MAX)).await;
+            let reply = decode_outcome(&self.peer, &bytes.map_err(|_| self.timed_out())??);
+            only_failure(reply).map(|reply: ProbeReply| reply.disks)
+        })
     }
 
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let message = request.encode().into();
-        let response = self.send_request(Traffic::BulkDownload, REPLICA_PATH, message).await?;
-        replica_of(request.container, response.frames()).await
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            let message = request.encode().into();
+            let response = self.send_request(Traffic::BulkDownload, REPLICA_PATH, message).await?;
+            replica_of(request.container, response.frames()).await
+        })
     }
 }
 

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{Method, Request};
 use tokio::time::timeout;
 use wire::cluster::recovery::{NodeReply, NodeRequest};
@@ -65,10 +65,9 @@ fn om_path(group: OmGroupId, routing: Routing) -> String {
     path.replacen(OmGroupId::FIRST.name(), group.name(), 1)
 }
 
-#[async_trait]
 impl OmService for OmStub {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        call(&self.transport, &self.peer, &self.path, &request).await
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move { call(&self.transport, &self.peer, &self.path, &request).await })
     }
 }
 
@@ -92,10 +91,11 @@ impl ScmStub {
     }
 }
 
-#[async_trait]
 impl ScmService for ScmStub {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        only_failure(call(&self.transport, &self.peer, self.path, &request).await)
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            only_failure(call(&self.transport, &self.peer, self.path, &request).await)
+        })
     }
 }
 
@@ -113,10 +113,9 @@ impl GatewayStub {
     }
 }
 
-#[async_trait]
 impl GatewayService for GatewayStub {
-    async fn handle(&self, request: GatewayRequest) -> Result<GatewayReply, CallError> {
-        call(&self.transport, &self.peer, GATEWAY_PATH, &request).await
+    fn handle(&self, request: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>> {
+        Box::pin(async move { call(&self.transport, &self.peer, GATEWAY_PATH, &request).await })
     }
 }
 
@@ -134,10 +133,11 @@ impl NodeStub {
     }
 }
 
-#[async_trait]
 impl NodeService for NodeStub {
-    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
-        only_failure(call(&self.transport, &self.peer, NODE_PATH, &request).await)
+    fn handle(&self, request: NodeRequest) -> BoxFuture<'_, Result<NodeReply, Failure>> {
+        Box::pin(async move {
+            only_failure(call(&self.transport, &self.peer, NODE_PATH, &request).await)
+        })
     }
 }
 

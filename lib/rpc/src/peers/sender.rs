@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use http::Method;
 use parking_lot::Mutex;
@@ -87,7 +87,6 @@ impl HttpPeers {
     }
 }
 
-#[async_trait]
 impl PeerTransport for HttpPeers {
     fn send(&self, group: &str, to: &Member, lane: Lane, batch: Bytes) {
         if batch.len() > BATCH_BYTES_MAX {
@@ -123,25 +122,27 @@ impl PeerTransport for HttpPeers {
         }
     }
 
-    async fn send_snapshot(
-        &self,
-        group: &str,
-        to: &Member,
+    fn send_snapshot<'a>(
+        &'a self,
+        group: &'a str,
+        to: &'a Member,
         head: Bytes,
         body: SnapshotStream,
-    ) -> Result<(), Failure> {
-        let path = path_of(PEER_SNAPSHOT_PATH, group);
-        let target = UploadTarget {
-            peer: &to.address,
-            method: &Method::POST,
-            path: &path,
-            receipt_deadline: INSTALL_TIMEOUT,
-            is_eager: false,
-        };
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let path = path_of(PEER_SNAPSHOT_PATH, group);
+            let target = UploadTarget {
+                peer: &to.address,
+                method: &Method::POST,
+                path: &path,
+                receipt_deadline: INSTALL_TIMEOUT,
+                is_eager: false,
+            };
 
-        self.transport.upload::<()>(target, head, runs_of(body)).await?;
-        metrics::snapshot_sent(group);
-        Ok(())
+            self.transport.upload::<()>(target, head, runs_of(body)).await?;
+            metrics::snapshot_sent(group);
+            Ok(())
+        })
     }
 }
 

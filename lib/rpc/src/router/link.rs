@@ -21,8 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::future::join;
+use futures_util::future::{BoxFuture, join};
 use platform::{task, watch};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, timeout};
@@ -184,53 +183,57 @@ impl GroupLink {
     }
 }
 
-#[async_trait]
 impl OmService for GroupLink {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        use OmRequest::{
-            CommitKey, CommitPart, CreateBucket, EndSession, GetBucket, RenewSession, StageBlocks,
-        };
-        let waiting = match (&request, request.route()) {
-            (CommitKey(_) | CommitPart(_) | StageBlocks(_), _) => Waiting::Always,
-            (RenewSession(_) | EndSession(_), _) => Waiting::Never,
-            (GetBucket(_) | CreateBucket(_), _) | (_, Route::Bucket(_) | Route::Group(_)) => {
-                Waiting::DuringGrace
-            }
-            _ => Waiting::Never,
-        };
-        // Replicas handle some calls about Raft without a leader.
-        let needs_leader = request.route() != Route::Raft;
-        // Only calls about a bucket prove that the group is up. A leader handles calls about
-        // sessions even while it cannot reach group 0.
-        let is_checked = matches!(request.route(), Route::Bucket(_));
-
-        let is_exempt = request.write_id().is_none() && self.serves_reads.load(Ordering::Relaxed);
-        let is_down = self.down_since.borrow().is_some() && !is_exempt;
-        let place = is_down.then(|| self.wait_slots(waiting)?.try_acquire().ok()).flatten();
-        if is_down && needs_leader && place.is_none() {
-            let is_loan = matches!(request, OmRequest::TakeLoan(_));
-            // A writer would retry after `Retry`, and keep its blocks in memory meanwhile.
-            let status = if is_loan { Status::Refused } else { Status::Retry };
-            return Err(self.failure(status, "no leader is responding"));
-        }
-        if !self.has_peers.load(Ordering::Acquire) {
-            let _ = timeout(PROBE_TIMEOUT, self.find_peers()).await;
-        }
-
-        tokio::select! {
-            biased;
-            outcome = self.client.handle(request) => match outcome {
-                // Such an error is about the datanodes, so do not prefix it with this group's ID.
-                Err(CallError::Failed(it)) if it.needs_operator => Err(it.into()),
-                Err(CallError::Failed(it)) => Err(self.failure(it.status, &it.message)),
-                answer => {
-                    self.has_answered.fetch_or(is_checked, Ordering::Relaxed);
-                    answer
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            use OmRequest::{
+                CommitKey, CommitPart, CreateBucket, EndSession, GetBucket, RenewSession,
+                StageBlocks,
+            };
+            let waiting = match (&request, request.route()) {
+                (CommitKey(_) | CommitPart(_) | StageBlocks(_), _) => Waiting::Always,
+                (RenewSession(_) | EndSession(_), _) => Waiting::Never,
+                (GetBucket(_) | CreateBucket(_), _) | (_, Route::Bucket(_) | Route::Group(_)) => {
+                    Waiting::DuringGrace
                 }
-            },
-            () = self.abandoned(waiting, place) => {
-                Err(self.failure(Status::Unknown, "no leader is responding"))
+                _ => Waiting::Never,
+            };
+            // Replicas handle some calls about Raft without a leader.
+            let needs_leader = request.route() != Route::Raft;
+            // Only calls about a bucket prove that the group is up. A leader handles calls about
+            // sessions even while it cannot reach group 0.
+            let is_checked = matches!(request.route(), Route::Bucket(_));
+
+            let is_exempt =
+                request.write_id().is_none() && self.serves_reads.load(Ordering::Relaxed);
+            let is_down = self.down_since.borrow().is_some() && !is_exempt;
+            let place = is_down.then(|| self.wait_slots(waiting)?.try_acquire().ok()).flatten();
+            if is_down && needs_leader && place.is_none() {
+                let is_loan = matches!(request, OmRequest::TakeLoan(_));
+                // A writer would retry after `Retry`, and keep its blocks in memory meanwhile.
+                let status = if is_loan { Status::Refused } else { Status::Retry };
+                return Err(self.failure(status, "no leader is responding"));
             }
-        }
+            if !self.has_peers.load(Ordering::Acquire) {
+                let _ = timeout(PROBE_TIMEOUT, self.find_peers()).await;
+            }
+
+            tokio::select! {
+                biased;
+                outcome = self.client.handle(request) => match outcome {
+                    // Such an error is about the datanodes, so do not prefix it with this group's
+                    // ID.
+                    Err(CallError::Failed(it)) if it.needs_operator => Err(it.into()),
+                    Err(CallError::Failed(it)) => Err(self.failure(it.status, &it.message)),
+                    answer => {
+                        self.has_answered.fetch_or(is_checked, Ordering::Relaxed);
+                        answer
+                    }
+                },
+                () = self.abandoned(waiting, place) => {
+                    Err(self.failure(Status::Unknown, "no leader is responding"))
+                }
+            }
+        })
     }
 }

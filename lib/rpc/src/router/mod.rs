@@ -256,11 +256,7 @@ impl OmRouter {
 }
 
 impl OmService for OmRouter {
-    // This is written without `async_trait`, so that it can return the future of the group.
-    fn handle<'s: 'f, 'f>(&'s self, request: OmRequest) -> BoxFuture<'f, Result<OmReply, CallError>>
-    where
-        Self: 'f,
-    {
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
         let reject = |rejection: Rejection| Box::pin(future::err(rejection.into()));
         let group = match (&request, request.write_id(), request.route()) {
             // A container belongs to one group, so the gateway must copy the bytes.

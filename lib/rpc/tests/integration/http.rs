@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use rpc::failover::OmClient;
@@ -40,26 +40,28 @@ fn key(secret: u8) -> ClusterKey {
 
 struct FakeOm;
 
-#[async_trait]
 impl OmService for FakeOm {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        match request {
-            OmRequest::OpenSession(_) => Ok(OmReply::OpenSession(SessionId(7))),
-            OmRequest::EndSession(_) => Err(Rejection::NoSuchBucket.into()),
-            _ => Err(Failure::new(Status::DiskFull, "full").into()),
-        }
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            match request {
+                OmRequest::OpenSession(_) => Ok(OmReply::OpenSession(SessionId(7))),
+                OmRequest::EndSession(_) => Err(Rejection::NoSuchBucket.into()),
+                _ => Err(Failure::new(Status::DiskFull, "full").into()),
+            }
+        })
     }
 }
 
 struct FakeScm;
 
-#[async_trait]
 impl ScmService for FakeScm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        match request {
-            ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
-            other => Err(Failure::new(Status::NotLeader, other.name())),
-        }
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            match request {
+                ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
+                other => Err(Failure::new(Status::NotLeader, other.name())),
+            }
+        })
     }
 }
 
@@ -78,61 +80,71 @@ struct FakeDatanode {
     replica: Mutex<Vec<Result<ReplicaPiece, Failure>>>,
 }
 
-#[async_trait]
 impl DatanodeService for FakeDatanode {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         mut body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        if self.refuses {
-            return Err(Failure::new(Status::Refused, "container 1 is closing"));
-        }
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            if self.refuses {
+                return Err(Failure::new(Status::Refused, "container 1 is closing"));
+            }
 
-        let mut runs = Vec::new();
-        while let Some(run) = body.next().await {
-            match run {
-                Ok(run) => runs.push(run),
-                Err(failure) => {
-                    if let Some(failure_sender) = self.broken.lock().take() {
-                        failure_sender.send(failure.clone()).unwrap();
+            let mut runs = Vec::new();
+            while let Some(run) = body.next().await {
+                match run {
+                    Ok(run) => runs.push(run),
+                    Err(failure) => {
+                        if let Some(failure_sender) = self.broken.lock().take() {
+                            failure_sender.send(failure.clone()).unwrap();
+                        }
+                        return Err(failure);
                     }
-                    return Err(failure);
                 }
             }
-        }
-        Ok(self.keep(request, runs))
+            Ok(self.keep(request, runs))
+        })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        if self.refuses {
-            return Err(Failure::new(Status::Refused, "container 1 is closing"));
-        }
-        self.small_writes.fetch_add(1, Ordering::SeqCst);
-        Ok(self.keep(request, vec![body]))
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            if self.refuses {
+                return Err(Failure::new(Status::Refused, "container 1 is closing"));
+            }
+            self.small_writes.fetch_add(1, Ordering::SeqCst);
+            Ok(self.keep(request, vec![body]))
+        })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        if request.block.local != LocalId(1) {
-            return Err(Failure::new(Status::NotFound, "no such block"));
-        }
-        let mut runs: Vec<_> = self.block.lock().iter().cloned().map(Ok).collect();
-        if self.breaks {
-            runs.truncate(1);
-            runs.push(Err(Failure::new(Status::Corrupt, "chunk 16 is damaged")));
-        }
-        Ok(Box::pin(stream::iter(runs)))
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move {
+            if request.block.local != LocalId(1) {
+                return Err(Failure::new(Status::NotFound, "no such block"));
+            }
+            let mut runs: Vec<_> = self.block.lock().iter().cloned().map(Ok).collect();
+            if self.breaks {
+                runs.truncate(1);
+                runs.push(Err(Failure::new(Status::Corrupt, "chunk 16 is damaged")));
+            }
+            Ok(stream::iter(runs).boxed())
+        })
     }
 
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        if request.container != ContainerId(1) {
-            return Err(Failure::new(Status::Refused, "the replica is not sealed"));
-        }
-        Ok(Box::pin(stream::iter(std::mem::take(&mut *self.replica.lock()))))
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            if request.container != ContainerId(1) {
+                return Err(Failure::new(Status::Refused, "the replica is not sealed"));
+            }
+            Ok(stream::iter(std::mem::take(&mut *self.replica.lock())).boxed())
+        })
     }
 }
 

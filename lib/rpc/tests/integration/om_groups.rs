@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rpc::batch::CallBatcher;
 use rpc::failover::OmClient;
@@ -34,35 +33,36 @@ struct FakeGroup {
     batch_sizes: Mutex<Vec<usize>>,
 }
 
-#[async_trait]
 impl OmService for FakeGroup {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        let is_checked = !matches!(request, OmRequest::RenewSession(_));
-        while self.is_frozen.load(Ordering::SeqCst)
-            || (is_checked && self.is_cut_off.load(Ordering::SeqCst))
-        {
-            sleep(SECOND / 10).await;
-        }
-        let reply = match request {
-            OmRequest::BatchCalls(batch) => {
-                self.batch_sizes.lock().push(batch.0.len());
-                let access_version = *self.access_version.lock();
-                let answer = |call| match call == check(access_version) {
-                    true => BatchedReply::Checked(StoreState::default()),
-                    false => BatchedReply::Rejected(Rejection::StaleAccess { access_version }),
-                };
-                OmReply::BatchCalls(batch.0.into_iter().map(answer).collect())
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            let is_checked = !matches!(request, OmRequest::RenewSession(_));
+            while self.is_frozen.load(Ordering::SeqCst)
+                || (is_checked && self.is_cut_off.load(Ordering::SeqCst))
+            {
+                sleep(SECOND / 10).await;
             }
-            OmRequest::RenewSession(_) => OmReply::RenewSession(()),
-            OmRequest::OpenGroupSession(_) => OmReply::OpenGroupSession(SessionId(1)),
-            OmRequest::StageBlocks(_) => OmReply::StageBlocks(()),
-            OmRequest::ProbeOmGroup(_) => {
-                return Ok(OmReply::ProbeOmGroup(wire::om::OmGroupHealth::Serving));
-            }
-            _ => return Err(Failure::new(Status::Refused, "not needed").into()),
-        };
-        sleep(self.delay).await;
-        Ok(reply)
+            let reply = match request {
+                OmRequest::BatchCalls(batch) => {
+                    self.batch_sizes.lock().push(batch.0.len());
+                    let access_version = *self.access_version.lock();
+                    let answer = |call| match call == check(access_version) {
+                        true => BatchedReply::Checked(StoreState::default()),
+                        false => BatchedReply::Rejected(Rejection::StaleAccess { access_version }),
+                    };
+                    OmReply::BatchCalls(batch.0.into_iter().map(answer).collect())
+                }
+                OmRequest::RenewSession(_) => OmReply::RenewSession(()),
+                OmRequest::OpenGroupSession(_) => OmReply::OpenGroupSession(SessionId(1)),
+                OmRequest::StageBlocks(_) => OmReply::StageBlocks(()),
+                OmRequest::ProbeOmGroup(_) => {
+                    return Ok(OmReply::ProbeOmGroup(wire::om::OmGroupHealth::Serving));
+                }
+                _ => return Err(Failure::new(Status::Refused, "not needed").into()),
+            };
+            sleep(self.delay).await;
+            Ok(reply)
+        })
     }
 }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream;
 use rpc::failover::Routing;
 use rpc::http::{
@@ -52,58 +52,60 @@ impl CountingServices {
     }
 }
 
-#[async_trait]
 impl OmService for CountingServices {
-    async fn handle(&self, _: OmRequest) -> Result<OmReply, CallError> {
-        Ok(self.note()?)
+    fn handle(&self, _: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move { Ok(self.note()?) })
     }
 }
 
-#[async_trait]
 impl ScmService for CountingServices {
-    async fn handle(&self, _: ScmRequest) -> Result<ScmReply, Failure> {
-        self.note()
+    fn handle(&self, _: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move { self.note() })
     }
 }
 
-#[async_trait]
 impl GatewayService for CountingServices {
-    async fn handle(&self, _: GatewayRequest) -> Result<GatewayReply, CallError> {
-        Ok(self.note()?)
+    fn handle(&self, _: GatewayRequest) -> BoxFuture<'_, Result<GatewayReply, CallError>> {
+        Box::pin(async move { Ok(self.note()?) })
     }
 }
 
-#[async_trait]
 impl NodeService for CountingServices {
-    async fn handle(&self, _: NodeRequest) -> Result<NodeReply, Failure> {
-        self.note()
+    fn handle(&self, _: NodeRequest) -> BoxFuture<'_, Result<NodeReply, Failure>> {
+        Box::pin(async move { self.note() })
     }
 }
 
-#[async_trait]
 impl DatanodeService for CountingServices {
-    async fn write_block(&self, _: WriteBlock, _: ChunkStream) -> Result<BlockReceipt, Failure> {
-        self.note()
+    fn write_block(
+        &self,
+        _: WriteBlock,
+        _: ChunkStream,
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move { self.note() })
     }
 
-    async fn write_small_block(&self, _: WriteBlock, _: ChunkRun) -> Result<BlockReceipt, Failure> {
-        self.note()
+    fn write_small_block(
+        &self,
+        _: WriteBlock,
+        _: ChunkRun,
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move { self.note() })
     }
 
-    async fn read_block(&self, _: ReadBlock) -> Result<ChunkStream, Failure> {
-        self.note()
+    fn read_block(&self, _: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move { self.note() })
     }
 
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        self.note().map(|()| Vec::new())
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(async move { self.note().map(|()| Vec::new()) })
     }
 
-    async fn fetch_replica(&self, _: FetchReplica) -> Result<ReplicaStream, Failure> {
-        self.note()
+    fn fetch_replica(&self, _: FetchReplica) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move { self.note() })
     }
 }
 
-#[async_trait]
 impl PeerEndpoint for CountingServices {
     fn group(&self) -> &str {
         "om"
@@ -113,12 +115,12 @@ impl PeerEndpoint for CountingServices {
         FeatureLevel::newest()
     }
 
-    async fn receive(&self, _: Bytes) -> Result<(), Failure> {
-        self.note()
+    fn receive(&self, _: Bytes) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move { self.note() })
     }
 
-    async fn receive_snapshot(&self, _: Bytes, _: SnapshotStream) -> Result<(), Failure> {
-        self.note()
+    fn receive_snapshot(&self, _: Bytes, _: SnapshotStream) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move { self.note() })
     }
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
@@ -89,11 +89,12 @@ fn files(dir: &Path) -> TlsFiles {
 #[derive(Default)]
 struct CountingOm(AtomicUsize);
 
-#[async_trait]
 impl OmService for CountingOm {
-    async fn handle(&self, _: OmRequest) -> Result<OmReply, CallError> {
-        self.0.fetch_add(1, Ordering::SeqCst);
-        Ok(OmReply::OpenSession(SessionId(1)))
+    fn handle(&self, _: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            self.0.fetch_add(1, Ordering::SeqCst);
+            Ok(OmReply::OpenSession(SessionId(1)))
+        })
     }
 }
 

@@ -11,9 +11,9 @@
 
 use std::pin::Pin;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
 
 use crate::cluster::group::Member;
 use crate::cluster::upgrade::FeatureLevel;
@@ -34,7 +34,6 @@ pub enum Lane {
 }
 
 /// The sending side of a network.
-#[async_trait]
 pub trait PeerTransport: Send + Sync + 'static {
     /// Queues an encoded batch of messages for a member. Never blocks; drops the batch if the
     /// member's queue is full or it cannot be reached. Batches for one member and lane usually
@@ -48,17 +47,16 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 
     /// Streams a snapshot to a member. Returns `Ok` once the member has installed it.
-    async fn send_snapshot(
-        &self,
-        group: &str,
-        to: &Member,
+    fn send_snapshot<'a>(
+        &'a self,
+        group: &'a str,
+        to: &'a Member,
         head: Bytes,
         body: SnapshotStream,
-    ) -> Result<(), Failure>;
+    ) -> BoxFuture<'a, Result<(), Failure>>;
 }
 
 /// The receiving side of a group, which the network calls.
-#[async_trait]
 pub trait PeerEndpoint: Send + Sync + 'static {
     /// `om` or `scm`.
     fn group(&self) -> &str;
@@ -68,8 +66,12 @@ pub trait PeerEndpoint: Send + Sync + 'static {
 
     /// Receives an encoded batch of messages. Rejects it if it is malformed, not from a member, or
     /// addressed to another raft id or directory id. Never waits.
-    async fn receive(&self, batch: Bytes) -> Result<(), Failure>;
+    fn receive(&self, batch: Bytes) -> BoxFuture<'_, Result<(), Failure>>;
 
     /// Receives a Raft snapshot. Returns once it is installed or has failed.
-    async fn receive_snapshot(&self, head: Bytes, body: SnapshotStream) -> Result<(), Failure>;
+    fn receive_snapshot(
+        &self,
+        head: Bytes,
+        body: SnapshotStream,
+    ) -> BoxFuture<'_, Result<(), Failure>>;
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use rpc::service::{CallError, OmService, ScmService, call_om};
@@ -72,104 +72,106 @@ impl FakeScmState {
     }
 }
 
-#[async_trait]
 impl ScmService for FakeScm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        if let ScmRequest::CallInEra(call) = request {
-            self.state.lock().era_floor = call.era.floor;
-            return Ok(ScmReply::CallInEra(Box::new(self.handle(*call.request).await?)));
-        }
-        if self.is_down.load(Ordering::SeqCst) {
-            return Err(Failure::new(Status::Retry, "no datanode is ready"));
-        }
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            if let ScmRequest::CallInEra(call) = request {
+                self.state.lock().era_floor = call.era.floor;
+                return Ok(ScmReply::CallInEra(Box::new(self.handle(*call.request).await?)));
+            }
+            if self.is_down.load(Ordering::SeqCst) {
+                return Err(Failure::new(Status::Retry, "no datanode is ready"));
+            }
 
-        let mut state = self.state.lock();
-        match request {
-            ScmRequest::GrantLease(_) if state.is_full => {
-                Err(Failure::new(Status::DiskFull, "the disks of the datanodes are full"))
-            }
-            ScmRequest::GrantLease(request) => {
-                let id = state.leases.len() as u64 + 1;
-                let pipeline = Pipeline {
-                    id: PipelineId(id),
-                    replication: request.replication,
-                    members: vec![DatanodeAddress {
-                        id: state.member(&request.avoid_datanodes),
-                        address: None,
-                    }],
-                };
-                let lease = Lease {
-                    id: LeaseId(id),
-                    container: ContainerId(request.group.id(id)),
-                    generation: Generation(1),
-                    first: LocalId(1),
-                    count: 65_536,
-                    pipeline,
-                };
-                state.leases.push(lease.clone());
-                Ok(ScmReply::GrantLease(lease))
-            }
-            ScmRequest::SyncLeases(request) => {
-                state.syncs += 1;
-                state.returned.extend(request.ended);
-                let end = request.held.iter().filter(|id| {
-                    let lease = state.leases.iter().find(|lease| lease.id == **id);
-                    lease.is_none_or(|lease| state.closed.contains(&lease.container))
-                });
-                let end = end.copied().collect();
-                let token_keys = vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
-                Ok(ScmReply::SyncLeases(LeasesSynced {
-                    datanodes: 1,
-                    to_reconcile: Vec::new(),
-                    is_unused: true,
-                    end,
-                    unknown_to_om: Vec::new(),
-                    token_keys,
-                    is_space_short: state.is_space_short,
-                    wanted_lists: Vec::new(),
-                    coding: Default::default(),
-                }))
-            }
-            ScmRequest::LogDeletions(request) => {
-                if request.batch > state.last_batch {
-                    state.last_batch = request.batch;
-                    state.deleted.extend(request.blocks);
+            let mut state = self.state.lock();
+            match request {
+                ScmRequest::GrantLease(_) if state.is_full => {
+                    Err(Failure::new(Status::DiskFull, "the disks of the datanodes are full"))
                 }
-                if state.lost_replies > 0 {
-                    state.lost_replies -= 1;
-                    return Err(Failure::new(Status::Unknown, "the answer was lost"));
+                ScmRequest::GrantLease(request) => {
+                    let id = state.leases.len() as u64 + 1;
+                    let pipeline = Pipeline {
+                        id: PipelineId(id),
+                        replication: request.replication,
+                        members: vec![DatanodeAddress {
+                            id: state.member(&request.avoid_datanodes),
+                            address: None,
+                        }],
+                    };
+                    let lease = Lease {
+                        id: LeaseId(id),
+                        container: ContainerId(request.group.id(id)),
+                        generation: Generation(1),
+                        first: LocalId(1),
+                        count: 65_536,
+                        pipeline,
+                    };
+                    state.leases.push(lease.clone());
+                    Ok(ScmReply::GrantLease(lease))
                 }
-                Ok(ScmReply::LogDeletions(()))
-            }
-            ScmRequest::LocateContainers(request) => {
-                state.located += 1;
-                let known =
-                    request.containers.iter().filter_map(|id| state.locations.get(id).cloned());
-                Ok(ScmReply::LocateContainers(known.collect()))
-            }
-            ScmRequest::ListRetirable(request) => {
-                let closed = state.closed.iter().filter(|id| **id > request.after);
-                let left = closed.filter(|id| !state.retired.contains(id)).copied();
-                Ok(ScmReply::ListRetirable(left.take(request.max as usize).collect()))
-            }
-            ScmRequest::RetireContainer(request) => {
-                if state.lost_replies > 0 {
-                    state.lost_replies -= 1;
-                    return Err(Failure::new(Status::Unknown, "the call was lost"));
+                ScmRequest::SyncLeases(request) => {
+                    state.syncs += 1;
+                    state.returned.extend(request.ended);
+                    let end = request.held.iter().filter(|id| {
+                        let lease = state.leases.iter().find(|lease| lease.id == **id);
+                        lease.is_none_or(|lease| state.closed.contains(&lease.container))
+                    });
+                    let end = end.copied().collect();
+                    let token_keys =
+                        vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
+                    Ok(ScmReply::SyncLeases(LeasesSynced {
+                        datanodes: 1,
+                        to_reconcile: Vec::new(),
+                        is_unused: true,
+                        end,
+                        unknown_to_om: Vec::new(),
+                        token_keys,
+                        is_space_short: state.is_space_short,
+                        wanted_lists: Vec::new(),
+                        coding: Default::default(),
+                    }))
                 }
-                state.retired.insert(request.container);
-                Ok(ScmReply::RetireContainer(()))
+                ScmRequest::LogDeletions(request) => {
+                    if request.batch > state.last_batch {
+                        state.last_batch = request.batch;
+                        state.deleted.extend(request.blocks);
+                    }
+                    if state.lost_replies > 0 {
+                        state.lost_replies -= 1;
+                        return Err(Failure::new(Status::Unknown, "the answer was lost"));
+                    }
+                    Ok(ScmReply::LogDeletions(()))
+                }
+                ScmRequest::LocateContainers(request) => {
+                    state.located += 1;
+                    let known =
+                        request.containers.iter().filter_map(|id| state.locations.get(id).cloned());
+                    Ok(ScmReply::LocateContainers(known.collect()))
+                }
+                ScmRequest::ListRetirable(request) => {
+                    let closed = state.closed.iter().filter(|id| **id > request.after);
+                    let left = closed.filter(|id| !state.retired.contains(id)).copied();
+                    Ok(ScmReply::ListRetirable(left.take(request.max as usize).collect()))
+                }
+                ScmRequest::RetireContainer(request) => {
+                    if state.lost_replies > 0 {
+                        state.lost_replies -= 1;
+                        return Err(Failure::new(Status::Unknown, "the call was lost"));
+                    }
+                    state.retired.insert(request.container);
+                    Ok(ScmReply::RetireContainer(()))
+                }
+                ScmRequest::CheckBlocks(request) => {
+                    state.checked.push(request);
+                    Ok(ScmReply::CheckBlocks(true))
+                }
+                ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
+                ScmRequest::TakeOrphanCandidates(_) => {
+                    Ok(ScmReply::TakeOrphanCandidates(Default::default()))
+                }
+                other => panic!("om asked scm {}", other.name()),
             }
-            ScmRequest::CheckBlocks(request) => {
-                state.checked.push(request);
-                Ok(ScmReply::CheckBlocks(true))
-            }
-            ScmRequest::ListContainers(_) => Ok(ScmReply::ListContainers(Vec::new())),
-            ScmRequest::TakeOrphanCandidates(_) => {
-                Ok(ScmReply::TakeOrphanCandidates(Default::default()))
-            }
-            other => panic!("om asked scm {}", other.name()),
-        }
+        })
     }
 }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use async_trait::async_trait;
 use consensus::{PreservedRow, RecoveryPlanner};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
 use platform::{fs, task};
@@ -370,13 +370,14 @@ pub(super) struct Remote {
 #[derive(Default)]
 struct Callers(Mutex<BTreeSet<HostPort>>);
 
-#[async_trait]
 impl NodeService for Callers {
-    async fn handle(&self, request: NodeRequest) -> Result<NodeReply, Failure> {
-        if let NodeRequest::SurveyNode(SurveyNode { caller }) = request {
-            self.0.lock().extend(caller.map(|caller| caller.address));
-        }
-        Err(Failure::new(Status::Retry, "this node is being recovered"))
+    fn handle(&self, request: NodeRequest) -> BoxFuture<'_, Result<NodeReply, Failure>> {
+        Box::pin(async move {
+            if let NodeRequest::SurveyNode(SurveyNode { caller }) = request {
+                self.0.lock().extend(caller.map(|caller| caller.address));
+            }
+            Err(Failure::new(Status::Retry, "this node is being recovered"))
+        })
     }
 }
 

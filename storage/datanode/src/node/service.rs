@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use platform::task::spawn_blocking_holding;
 use rpc::service::{ChunkStream, DatanodeService, ReplicaStream};
 use wire::ids::BlockId;
@@ -26,53 +26,65 @@ use crate::replication::fetch;
 /// It registers within one heartbeat, and writers wait one second for a datanode.
 const KEYS_TIMEOUT: Duration = Duration::from_millis(500);
 
-#[async_trait]
 impl DatanodeService for Datanode {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        let container = self.container_to_write(&request).await?;
-        Ok(write::write_stream(container, request, body).await?)
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            let container = self.container_to_write(&request).await?;
+            Ok(write::write_stream(container, request, body).await?)
+        })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        let container = self.container_to_write(&request).await?;
-        Ok(write::write_small(container, request, body).await?)
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
+            let container = self.container_to_write(&request).await?;
+            Ok(write::write_small(container, request, body).await?)
+        })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        self.node.wait_keys().await;
-        self.node.verify_token(&request.token)?;
-        let container = self.node.container(request.block.container)?;
-        check_read_scope(&container, &request).map_err(BlockError::Denied)?;
-        Ok(read::read(container, request).await?)
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move {
+            self.node.wait_keys().await;
+            self.node.verify_token(&request.token)?;
+            let container = self.node.container(request.block.container)?;
+            check_read_scope(&container, &request).map_err(BlockError::Denied)?;
+            Ok(read::read(container, request).await?)
+        })
     }
 
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        if self.node.is_stopping() {
-            return Err(BlockError::Stopping.into());
-        }
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(async move {
+            if self.node.is_stopping() {
+                return Err(BlockError::Stopping.into());
+            }
 
-        // Give an idle disk some work, or it would look healthy even if it hung. If all disks
-        // stalled together, a writer would then blame the only one that has work.
-        if let Some(wait) = self.node.disk.load.begin_wait_if_idle() {
-            let disk = self.node.disk.clone();
-            let probe = move || disk.probe();
-            self.node.spawner.spawn(async { spawn_blocking_holding(wait, probe).await });
-        }
-        Ok(vec![(self.node.id, self.node.disk.figures())])
+            // Give an idle disk some work, or it would look healthy even if it hung. If all disks
+            // stalled together, a writer would then blame the only one that has work.
+            if let Some(wait) = self.node.disk.load.begin_wait_if_idle() {
+                let disk = self.node.disk.clone();
+                let probe = move || disk.probe();
+                self.node.spawner.spawn(async { spawn_blocking_holding(wait, probe).await });
+            }
+            Ok(vec![(self.node.id, self.node.disk.figures())])
+        })
     }
 
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        self.node.wait_keys().await;
-        self.node.check_copy_token(&request)?;
-        Ok(fetch::fetch(&self.node, request).await?)
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            self.node.wait_keys().await;
+            self.node.check_copy_token(&request)?;
+            Ok(fetch::fetch(&self.node, request).await?)
+        })
     }
 }
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::simulated::SimulatedDisk;
@@ -338,35 +338,39 @@ struct TamperedSource {
     tamper: Arc<TamperFn>,
 }
 
-#[async_trait]
 impl DatanodeService for TamperedSource {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        self.source.write_block(request, body).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move { self.source.write_block(request, body).await })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        self.source.write_small_block(request, body).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move { self.source.write_small_block(request, body).await })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        self.source.read_block(request).await
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move { self.source.read_block(request).await })
     }
 
-    async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-        let (pieces, tamper) = (self.source.fetch_replica(request).await?, self.tamper.clone());
-        let changed = pieces.enumerate().filter_map(move |(number, piece)| {
-            let changed = piece.map(|piece| tamper(number, piece)).transpose();
-            async move { changed }
-        });
-        Ok(Box::pin(changed))
+    fn fetch_replica(
+        &self,
+        request: FetchReplica,
+    ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            let (pieces, tamper) = (self.source.fetch_replica(request).await?, self.tamper.clone());
+            let changed = pieces.enumerate().filter_map(move |(number, piece)| {
+                let changed = piece.map(|piece| tamper(number, piece)).transpose();
+                async move { changed }
+            });
+            Ok(changed.boxed())
+        })
     }
 }
 
@@ -708,31 +712,38 @@ fn a_source_that_falls_silent_fails_the_copy() {
             TamperedSource { source: service(&source), tamper: Arc::new(|_, piece| Some(piece)) };
 
         struct StalledSource(TamperedSource);
-        #[async_trait]
         impl DatanodeService for StalledSource {
-            async fn write_block(
+            fn write_block(
                 &self,
                 request: WriteBlock,
                 body: ChunkStream,
-            ) -> Result<BlockReceipt, Failure> {
-                self.0.write_block(request, body).await
+            ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+                Box::pin(async move { self.0.write_block(request, body).await })
             }
 
-            async fn write_small_block(
+            fn write_small_block(
                 &self,
                 request: WriteBlock,
                 body: ChunkRun,
-            ) -> Result<BlockReceipt, Failure> {
-                self.0.write_small_block(request, body).await
+            ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+                Box::pin(async move { self.0.write_small_block(request, body).await })
             }
 
-            async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-                self.0.read_block(request).await
+            fn read_block(
+                &self,
+                request: ReadBlock,
+            ) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+                Box::pin(async move { self.0.read_block(request).await })
             }
 
-            async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
-                let pieces = self.0.fetch_replica(request).await?;
-                Ok(Box::pin(pieces.take(7).chain(futures_util::stream::pending())))
+            fn fetch_replica(
+                &self,
+                request: FetchReplica,
+            ) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+                Box::pin(async move {
+                    let pieces = self.0.fetch_replica(request).await?;
+                    Ok(pieces.take(7).chain(futures_util::stream::pending()).boxed())
+                })
             }
         }
 

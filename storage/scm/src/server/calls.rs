@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use consensus::Priority;
+use futures_util::future::BoxFuture;
 use rpc::service::ScmService;
 use tokio::time::{Instant, timeout_at};
 use wire::clock::UnixMs;
@@ -557,27 +557,28 @@ impl Scm {
     }
 }
 
-#[async_trait]
 impl ScmService for Scm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        if let ScmRequest::GetGroup(_) = request {
-            let info = self.group.info();
-            // A replica that was removed, or waits to be added, knows nothing of the group. Callers
-            // must ask others.
-            if !info.is_member() {
-                self.leading()?;
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            if let ScmRequest::GetGroup(_) = request {
+                let info = self.group.info();
+                // A replica that was removed, or waits to be added, knows nothing of the group.
+                // Callers must ask others.
+                if !info.is_member() {
+                    self.leading()?;
+                }
+                return Ok(ScmReply::GetGroup(info));
             }
-            return Ok(ScmReply::GetGroup(info));
-        }
 
-        let (leader, era) = (&*self.leading()?, request.om_era().unwrap_or_default());
-        self.enter_era(leader, era).await?;
-        match request {
-            ScmRequest::CallInEra(call) => {
-                Ok(ScmReply::CallInEra(Box::new(self.serve(leader, era, *call.request).await?)))
+            let (leader, era) = (&*self.leading()?, request.om_era().unwrap_or_default());
+            self.enter_era(leader, era).await?;
+            match request {
+                ScmRequest::CallInEra(call) => {
+                    Ok(ScmReply::CallInEra(Box::new(self.serve(leader, era, *call.request).await?)))
+                }
+                request => self.serve(leader, era, request).await,
             }
-            request => self.serve(leader, era, request).await,
-        }
+        })
     }
 }
 

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use client::key_reader::KeyReader;
 use client::key_writer::{Block, BodyTarget, KeySink, KeyWriter, WriterConfig, WrittenBlocks};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use rpc::http::{DatanodeStub, Transport, Verifier, datanode_router, serve};
@@ -114,146 +114,152 @@ fn dead() -> Failure {
     Failure::new(Status::Retry, "connection refused")
 }
 
-#[async_trait]
 impl DatanodeService for MemoryDatanode {
-    async fn write_block(
+    fn write_block(
         &self,
         request: WriteBlock,
         mut body: ChunkStream,
-    ) -> Result<BlockReceipt, Failure> {
-        match self.mode() {
-            Mode::Dead => return Err(dead()),
-            Mode::Hangs => std::future::pending().await,
-            Mode::Refuses(status) => return Err(Failure::new(status, "not this one")),
-            _ => {}
-        }
-        if self.closed.lock().contains(&request.block.container) {
-            return Err(Failure::new(Status::Refused, "it is closing"));
-        }
-
-        self.wait_in_queue().await;
-        let (mut data, mut crcs, mut runs) = (Vec::new(), Vec::new(), 0);
-        loop {
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move {
             match self.mode() {
                 Mode::Dead => return Err(dead()),
                 Mode::Hangs => std::future::pending().await,
-                Mode::HangsAfter(count) if runs >= count => std::future::pending().await,
-                Mode::DiesAfter(count) if runs >= count => {
-                    return Err(Failure::new(Status::Unknown, "the connection broke"));
+                Mode::Refuses(status) => return Err(Failure::new(status, "not this one")),
+                _ => {}
+            }
+            if self.closed.lock().contains(&request.block.container) {
+                return Err(Failure::new(Status::Refused, "it is closing"));
+            }
+
+            self.wait_in_queue().await;
+            let (mut data, mut crcs, mut runs) = (Vec::new(), Vec::new(), 0);
+            loop {
+                match self.mode() {
+                    Mode::Dead => return Err(dead()),
+                    Mode::Hangs => std::future::pending().await,
+                    Mode::HangsAfter(count) if runs >= count => std::future::pending().await,
+                    Mode::DiesAfter(count) if runs >= count => {
+                        return Err(Failure::new(Status::Unknown, "the connection broke"));
+                    }
+                    Mode::Slow(pause) => self.pause()(pause).await,
+                    _ => {}
                 }
-                Mode::Slow(pause) => self.pause()(pause).await,
+
+                let Some(run) = body.next().await else { break };
+
+                let run = run?;
+                assert!(run.is_intact());
+                assert!(
+                    data.len().is_multiple_of(CHUNK_BYTES),
+                    "only the last run may end in a short chunk"
+                );
+                data.extend_from_slice(&run.data);
+                crcs.extend(run.crcs);
+                runs += 1;
+            }
+
+            let length = data.len() as u64;
+            assert_eq!(length, request.length);
+            match self.mode() {
+                Mode::AcksAfter(pause) => self.pause()(pause).await,
+                Mode::Dead => return Err(dead()),
+                Mode::Hangs => std::future::pending().await,
                 _ => {}
             }
 
-            let Some(run) = body.next().await else { break };
-
-            let run = run?;
-            assert!(run.is_intact());
-            assert!(
-                data.len().is_multiple_of(CHUNK_BYTES),
-                "only the last run may end in a short chunk"
-            );
-            data.extend_from_slice(&run.data);
-            crcs.extend(run.crcs);
-            runs += 1;
-        }
-
-        let length = data.len() as u64;
-        assert_eq!(length, request.length);
-        match self.mode() {
-            Mode::AcksAfter(pause) => self.pause()(pause).await,
-            Mode::Dead => return Err(dead()),
-            Mode::Hangs => std::future::pending().await,
-            _ => {}
-        }
-
-        let digest = BlockDigest::new(request.block, length, &crcs);
-        let known = self.blocks.lock().insert(request.block, (data, digest));
-        assert!(known.is_none(), "an id is written once");
-        match self.mode() {
-            Mode::WrongDigest => Ok(BlockReceipt { length, digest: BlockDigest(digest.0 ^ 1) }),
-            _ => Ok(BlockReceipt { length, digest }),
-        }
+            let digest = BlockDigest::new(request.block, length, &crcs);
+            let known = self.blocks.lock().insert(request.block, (data, digest));
+            assert!(known.is_none(), "an id is written once");
+            match self.mode() {
+                Mode::WrongDigest => Ok(BlockReceipt { length, digest: BlockDigest(digest.0 ^ 1) }),
+                _ => Ok(BlockReceipt { length, digest }),
+            }
+        })
     }
 
-    async fn write_small_block(
+    fn write_small_block(
         &self,
         request: WriteBlock,
         body: ChunkRun,
-    ) -> Result<BlockReceipt, Failure> {
-        self.write_block(request, Box::pin(stream::iter([Ok(body)]))).await
+    ) -> BoxFuture<'_, Result<BlockReceipt, Failure>> {
+        Box::pin(async move { self.write_block(request, Box::pin(stream::iter([Ok(body)]))).await })
     }
 
-    async fn probe(&self) -> Result<ProbedDisks, Failure> {
-        // A real probe passes through several tasks.
-        for _ in 0..10 {
-            tokio::task::yield_now().await;
-        }
+    fn probe(&self) -> BoxFuture<'_, Result<ProbedDisks, Failure>> {
+        Box::pin(async move {
+            // A real probe passes through several tasks.
+            for _ in 0..10 {
+                tokio::task::yield_now().await;
+            }
 
-        let idle = DiskFigures { rate: 100 << 20, ..DiskFigures::default() };
-        let figures = match self.mode() {
-            Mode::Hangs | Mode::HangsAfter(_) => std::future::pending().await,
-            Mode::Dead | Mode::DiesAfter(_) => return Err(dead()),
-            Mode::AcksAfter(pause) | Mode::Slow(pause) => {
-                let overdue_ms = self.paused_at.lock().elapsed().as_millis() as u64;
-                DiskFigures {
-                    overdue_ms: overdue_ms * u64::from(overdue_ms < pause.as_millis() as u64),
-                    ..idle
+            let idle = DiskFigures { rate: 100 << 20, ..DiskFigures::default() };
+            let figures = match self.mode() {
+                Mode::Hangs | Mode::HangsAfter(_) => std::future::pending().await,
+                Mode::Dead | Mode::DiesAfter(_) => return Err(dead()),
+                Mode::AcksAfter(pause) | Mode::Slow(pause) => {
+                    let overdue_ms = self.paused_at.lock().elapsed().as_millis() as u64;
+                    DiskFigures {
+                        overdue_ms: overdue_ms * u64::from(overdue_ms < pause.as_millis() as u64),
+                        ..idle
+                    }
                 }
-            }
-            Mode::Sick(_) => DiskFigures { rate: 5 << 20, has_slowed: true, ..idle },
-            _ => idle,
-        };
-        Ok(vec![(self.id, figures)])
+                Mode::Sick(_) => DiskFigures { rate: 5 << 20, has_slowed: true, ..idle },
+                _ => idle,
+            };
+            Ok(vec![(self.id, figures)])
+        })
     }
 
-    async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
-        *self.reads.lock() += 1;
-        if request.ahead_bytes > 0 {
-            self.sweeps.lock().push(request.length + request.ahead_bytes);
-        }
-        match self.mode() {
-            Mode::Dead => return Err(dead()),
-            Mode::Hangs => std::future::pending().await,
-            Mode::Refuses(status) => return Err(Failure::new(status, "not this one")),
-            _ if request.token.claim.expires_ms <= wire::clock::now_ms() => {
-                return Err(Failure::new(Status::Denied, "the token has expired"));
+    fn read_block(&self, request: ReadBlock) -> BoxFuture<'_, Result<ChunkStream, Failure>> {
+        Box::pin(async move {
+            *self.reads.lock() += 1;
+            if request.ahead_bytes > 0 {
+                self.sweeps.lock().push(request.length + request.ahead_bytes);
             }
-            _ => {}
-        }
+            match self.mode() {
+                Mode::Dead => return Err(dead()),
+                Mode::Hangs => std::future::pending().await,
+                Mode::Refuses(status) => return Err(Failure::new(status, "not this one")),
+                _ if request.token.claim.expires_ms <= wire::clock::now_ms() => {
+                    return Err(Failure::new(Status::Denied, "the token has expired"));
+                }
+                _ => {}
+            }
 
-        self.wait_in_queue().await;
-        let data = self.blocks.lock().get(&request.block).map(|(data, _)| data.clone());
-        let data = data.ok_or_else(|| Failure::new(Status::NotFound, "no such container"))?;
-        let from = request.offset as usize / CHUNK_BYTES * CHUNK_BYTES;
-        let to = ((request.offset + request.length) as usize)
-            .next_multiple_of(CHUNK_BYTES)
-            .min(data.len());
-        let is_damaged = |number: usize| match self.mode() {
-            Mode::HasDamagedChunks(remainder) => number % 3 == remainder,
-            Mode::HasIntactChunks(remainder) => number % 3 != remainder,
-            _ => false,
-        };
-        if (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).any(is_damaged) {
-            return Err(Failure::new(Status::Corrupt, "a chunk fails its check"));
-        }
-        let runs: Vec<_> = data[from..to]
-            .chunks(2 * CHUNK_BYTES)
-            .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))
-            .collect();
-        let runs = stream::iter(runs);
+            self.wait_in_queue().await;
+            let data = self.blocks.lock().get(&request.block).map(|(data, _)| data.clone());
+            let data = data.ok_or_else(|| Failure::new(Status::NotFound, "no such container"))?;
+            let from = request.offset as usize / CHUNK_BYTES * CHUNK_BYTES;
+            let to = ((request.offset + request.length) as usize)
+                .next_multiple_of(CHUNK_BYTES)
+                .min(data.len());
+            let is_damaged = |number: usize| match self.mode() {
+                Mode::HasDamagedChunks(remainder) => number % 3 == remainder,
+                Mode::HasIntactChunks(remainder) => number % 3 != remainder,
+                _ => false,
+            };
+            if (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).any(is_damaged) {
+                return Err(Failure::new(Status::Corrupt, "a chunk fails its check"));
+            }
+            let runs: Vec<_> = data[from..to]
+                .chunks(2 * CHUNK_BYTES)
+                .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))
+                .collect();
+            let runs = stream::iter(runs);
 
-        Ok(match self.mode() {
-            Mode::DiesAfter(count) => {
-                let error = stream::iter([Err(Failure::new(Status::Corrupt, "damaged"))]);
-                Box::pin(runs.take(count).chain(error))
-            }
-            Mode::HangsAfter(count) => Box::pin(runs.take(count).chain(stream::pending())),
-            Mode::Slow(pause) => {
-                let sleep = self.pause();
-                Box::pin(runs.then(move |run| futures_util::FutureExt::map(sleep(pause), |()| run)))
-            }
-            _ => Box::pin(runs),
+            Ok(match self.mode() {
+                Mode::DiesAfter(count) => {
+                    let error = stream::iter([Err(Failure::new(Status::Corrupt, "damaged"))]);
+                    runs.take(count).chain(error).boxed()
+                }
+                Mode::HangsAfter(count) => runs.take(count).chain(stream::pending()).boxed(),
+                Mode::Slow(pause) => {
+                    let sleep = self.pause();
+                    runs.then(move |run| futures_util::FutureExt::map(sleep(pause), |()| run))
+                        .boxed()
+                }
+                _ => runs.boxed(),
+            })
         })
     }
 }
@@ -346,101 +352,107 @@ impl FakeOm {
     }
 }
 
-#[async_trait]
 impl OmService for FakeOm {
-    async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError> {
-        match request {
-            OmRequest::OpenSession(_) => Ok(OmReply::OpenSession(SessionId(1))),
-            OmRequest::RenewSession(_) => Ok(OmReply::RenewSession(())),
-            OmRequest::TakeLoan(request) => {
-                sleep(Duration::from_millis(1)).await;
-                self.state.lock().avoided.extend(&request.avoid);
-                let id = match request.held.is_empty() {
-                    true => self.choose(&request, &request.avoid_datanodes),
-                    false => Some(self.choose_extra(&request)?),
-                };
-                let status = if request.full_datanodes.is_empty() {
-                    Status::Refused
-                } else {
-                    Status::DiskFull
-                };
-                let id = id.ok_or_else(|| Failure::new(status, "no lease fits"))?;
+    fn handle(&self, request: OmRequest) -> BoxFuture<'_, Result<OmReply, CallError>> {
+        Box::pin(async move {
+            match request {
+                OmRequest::OpenSession(_) => Ok(OmReply::OpenSession(SessionId(1))),
+                OmRequest::RenewSession(_) => Ok(OmReply::RenewSession(())),
+                OmRequest::TakeLoan(request) => {
+                    sleep(Duration::from_millis(1)).await;
+                    self.state.lock().avoided.extend(&request.avoid);
+                    let id = match request.held.is_empty() {
+                        true => self.choose(&request, &request.avoid_datanodes),
+                        false => Some(self.choose_extra(&request)?),
+                    };
+                    let status = if request.full_datanodes.is_empty() {
+                        Status::Refused
+                    } else {
+                        Status::DiskFull
+                    };
+                    let id = id.ok_or_else(|| Failure::new(status, "no lease fits"))?;
 
-                let mut state = self.state.lock();
-                state.loans += 1;
-                let number = state.loans;
-                let container = state.containers.get_mut(&id).expect("just chosen");
-                let first = LocalId(container.used);
-                container.used += u64::from(LOAN_IDS);
-                let claim = BlockClaim {
-                    operation: BlockOperation::Write,
-                    container: id,
-                    generation: Generation(1),
-                    replication: request.replication,
-                    first,
-                    count: u64::from(LOAN_IDS),
-                    session: SessionId(1),
-                    length_max: BLOCK_MAX,
-                    expires_ms: u64::MAX,
-                };
+                    let mut state = self.state.lock();
+                    state.loans += 1;
+                    let number = state.loans;
+                    let container = state.containers.get_mut(&id).expect("just chosen");
+                    let first = LocalId(container.used);
+                    container.used += u64::from(LOAN_IDS);
+                    let claim = BlockClaim {
+                        operation: BlockOperation::Write,
+                        container: id,
+                        generation: Generation(1),
+                        replication: request.replication,
+                        first,
+                        count: u64::from(LOAN_IDS),
+                        session: SessionId(1),
+                        length_max: BLOCK_MAX,
+                        expires_ms: u64::MAX,
+                    };
 
-                let address = |id: &DatanodeId| self.addresses.get(id).cloned();
-                let members = container
-                    .members
-                    .iter()
-                    .map(|id| DatanodeAddress { id: *id, address: address(id) })
-                    .collect();
-                let pipeline =
-                    Pipeline { id: PipelineId(id.0), replication: request.replication, members };
-                Ok(OmReply::TakeLoan(Loan {
-                    id: LoanId(number),
-                    container: id,
-                    generation: Generation(1),
-                    first,
-                    count: LOAN_IDS,
-                    pipeline,
-                    token: token_of(claim),
-                }))
-            }
-            OmRequest::ReleaseBlocks(request) => {
-                let mut state = self.state.lock();
-                let staged = request.staged.and_then(|write_id| state.staged.remove(&write_id));
-                state.released.extend(staged.iter().flatten().map(|entry| entry.block));
-                state.released.extend(request.blocks);
-                Ok(OmReply::ReleaseBlocks(()))
-            }
-            OmRequest::StageBlocks(request) => {
-                let write_id = request.staged.unwrap_or(request.context.write_id());
-                self.state.lock().staged.entry(write_id).or_default().extend(request.blocks);
-                Ok(OmReply::StageBlocks(()))
-            }
-            OmRequest::GetWriteCoding(_) => {
-                let coding = |code| WriteCoding { code, is_freeing_space: false };
-                Ok(OmReply::GetWriteCoding(self.state.lock().code.map(coding)))
-            }
-            OmRequest::RefreshLocations(request) => {
-                let mut state = self.state.lock();
-                state.refreshes += 1;
-                let found = request
-                    .containers
-                    .iter()
-                    .filter_map(|id| Some(location_of(*id, state.located.get(id).cloned()?)));
-                Ok(OmReply::RefreshLocations(found.collect()))
-            }
-            OmRequest::RenewTokens(request) => {
-                let mut state = self.state.lock();
-                state.renewals.push(request.blocks.len());
-                if state.is_deleted {
-                    return Err(Failure::new(Status::NotFound, "the block lives no more").into());
+                    let address = |id: &DatanodeId| self.addresses.get(id).cloned();
+                    let members = container
+                        .members
+                        .iter()
+                        .map(|id| DatanodeAddress { id: *id, address: address(id) })
+                        .collect();
+                    let pipeline = Pipeline {
+                        id: PipelineId(id.0),
+                        replication: request.replication,
+                        members,
+                    };
+                    Ok(OmReply::TakeLoan(Loan {
+                        id: LoanId(number),
+                        container: id,
+                        generation: Generation(1),
+                        first,
+                        count: LOAN_IDS,
+                        pipeline,
+                        token: token_of(claim),
+                    }))
                 }
-                let tokens = request
-                    .blocks
-                    .into_iter()
-                    .map(|(block, length)| read_token(block, length, u64::MAX));
-                Ok(OmReply::RenewTokens(tokens.collect()))
+                OmRequest::ReleaseBlocks(request) => {
+                    let mut state = self.state.lock();
+                    let staged = request.staged.and_then(|write_id| state.staged.remove(&write_id));
+                    state.released.extend(staged.iter().flatten().map(|entry| entry.block));
+                    state.released.extend(request.blocks);
+                    Ok(OmReply::ReleaseBlocks(()))
+                }
+                OmRequest::StageBlocks(request) => {
+                    let write_id = request.staged.unwrap_or(request.context.write_id());
+                    self.state.lock().staged.entry(write_id).or_default().extend(request.blocks);
+                    Ok(OmReply::StageBlocks(()))
+                }
+                OmRequest::GetWriteCoding(_) => {
+                    let coding = |code| WriteCoding { code, is_freeing_space: false };
+                    Ok(OmReply::GetWriteCoding(self.state.lock().code.map(coding)))
+                }
+                OmRequest::RefreshLocations(request) => {
+                    let mut state = self.state.lock();
+                    state.refreshes += 1;
+                    let found = request
+                        .containers
+                        .iter()
+                        .filter_map(|id| Some(location_of(*id, state.located.get(id).cloned()?)));
+                    Ok(OmReply::RefreshLocations(found.collect()))
+                }
+                OmRequest::RenewTokens(request) => {
+                    let mut state = self.state.lock();
+                    state.renewals.push(request.blocks.len());
+                    if state.is_deleted {
+                        return Err(
+                            Failure::new(Status::NotFound, "the block lives no more").into()
+                        );
+                    }
+                    let tokens = request
+                        .blocks
+                        .into_iter()
+                        .map(|(block, length)| read_token(block, length, u64::MAX));
+                    Ok(OmReply::RenewTokens(tokens.collect()))
+                }
+                other => panic!("unexpected {}", other.name()),
             }
-            other => panic!("unexpected {}", other.name()),
-        }
+        })
     }
 }
 

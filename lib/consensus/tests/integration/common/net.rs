@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use consensus::{Group, GroupConfig};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use platform::machine::Machine;
 use platform::simulated::SimulatedDisk;
@@ -76,7 +76,6 @@ struct MemoryTransport {
     network: Arc<Mutex<NetworkState>>,
 }
 
-#[async_trait]
 impl PeerTransport for MemoryTransport {
     fn send(&self, _group: &str, to: &Member, _: wire::cluster::peer::Lane, batch: Bytes) {
         let mut network = self.network.lock().unwrap();
@@ -85,35 +84,38 @@ impl PeerTransport for MemoryTransport {
         network.history.push((self.from, to, batch));
     }
 
-    async fn send_snapshot(
-        &self,
-        _group: &str,
-        to: &Member,
+    fn send_snapshot<'a>(
+        &'a self,
+        _group: &'a str,
+        to: &'a Member,
         head: Bytes,
         body: SnapshotStream,
-    ) -> Result<(), Failure> {
-        let (endpoint, fault, held) = {
-            let mut network = self.network.lock().unwrap();
-            let is_cut = network.cut.contains(&(self.from, to.raft_id));
-            let Some(endpoint) = network.endpoints.get(&to.raft_id).filter(|_| !is_cut).cloned()
-            else {
-                return Err(Failure::new(Status::Retry, "the way is cut"));
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let (endpoint, fault, held) = {
+                let mut network = self.network.lock().unwrap();
+                let is_cut = network.cut.contains(&(self.from, to.raft_id));
+                let Some(endpoint) =
+                    network.endpoints.get(&to.raft_id).filter(|_| !is_cut).cloned()
+                else {
+                    return Err(Failure::new(Status::Retry, "the way is cut"));
+                };
+                network.snapshots.push((self.from, to.raft_id, head.clone()));
+                let fault = (!network.snapshot_faults.is_empty())
+                    .then(|| network.snapshot_faults.remove(0));
+                (endpoint, fault, network.held.subscribe())
             };
-            network.snapshots.push((self.from, to.raft_id, head.clone()));
-            let fault =
-                (!network.snapshot_faults.is_empty()).then(|| network.snapshot_faults.remove(0));
-            (endpoint, fault, network.held.subscribe())
-        };
 
-        let mut head = head.to_vec();
-        if let Some(SnapshotFault::Head(at)) = fault {
-            let at = at % head.len();
-            head[at] ^= 1;
-        }
+            let mut head = head.to_vec();
+            if let Some(SnapshotFault::Head(at)) = fault {
+                let at = at % head.len();
+                head[at] ^= 1;
+            }
 
-        let machine = self.network.lock().unwrap().machines[&to.raft_id].clone();
-        let body = faulty(body, fault, held);
-        machine.run(endpoint.receive_snapshot(Bytes::from(head), body)).await
+            let machine = self.network.lock().unwrap().machines[&to.raft_id].clone();
+            let body = faulty(body, fault, held);
+            machine.run(endpoint.receive_snapshot(Bytes::from(head), body)).await
+        })
     }
 }
 

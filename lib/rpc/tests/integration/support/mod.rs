@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use axum::Router;
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::watch;
 use rpc::http::{Verifier, serve};
@@ -63,7 +63,6 @@ impl FakeGroup {
     }
 }
 
-#[async_trait]
 impl PeerEndpoint for FakeGroup {
     fn group(&self) -> &str {
         "om"
@@ -73,32 +72,40 @@ impl PeerEndpoint for FakeGroup {
         FeatureLevel::newest()
     }
 
-    async fn receive(&self, batch: Bytes) -> Result<(), Failure> {
-        if &batch[..] != b"heartbeat" {
-            self.gate.acquire().await.unwrap().forget();
-        }
-        self.batches.send_modify(|batches| batches.push(batch.clone()));
-        match &batch[..] {
-            b"malformed" => Err(Failure::new(Status::Invalid, "no batch")),
-            _ => Ok(()),
-        }
+    fn receive(&self, batch: Bytes) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            if &batch[..] != b"heartbeat" {
+                self.gate.acquire().await.unwrap().forget();
+            }
+            self.batches.send_modify(|batches| batches.push(batch.clone()));
+            match &batch[..] {
+                b"malformed" => Err(Failure::new(Status::Invalid, "no batch")),
+                _ => Ok(()),
+            }
+        })
     }
 
-    async fn receive_snapshot(&self, head: Bytes, mut body: SnapshotStream) -> Result<(), Failure> {
-        if &head[..] == b"unwanted" {
-            return Err(Failure::new(Status::Refused, "another snapshot is being installed"));
-        }
-
-        let mut bytes = Vec::new();
-        let mut outcome = Ok(());
-        while let Some(piece) = body.next().await {
-            match piece {
-                Ok(piece) => bytes.extend_from_slice(&piece),
-                Err(failure) => outcome = Err(failure),
+    fn receive_snapshot(
+        &self,
+        head: Bytes,
+        mut body: SnapshotStream,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            if &head[..] == b"unwanted" {
+                return Err(Failure::new(Status::Refused, "another snapshot is being installed"));
             }
-        }
-        *self.snapshot.lock() = Some((head, outcome.clone().map(|()| bytes)));
-        outcome
+
+            let mut bytes = Vec::new();
+            let mut outcome = Ok(());
+            while let Some(piece) = body.next().await {
+                match piece {
+                    Ok(piece) => bytes.extend_from_slice(&piece),
+                    Err(failure) => outcome = Err(failure),
+                }
+            }
+            *self.snapshot.lock() = Some((head, outcome.clone().map(|()| bytes)));
+            outcome
+        })
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use datanode::{Datanode, DatanodeConfig};
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::machine::Machine;
@@ -55,25 +55,28 @@ pub(crate) fn key() -> TokenKey {
     TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }
 }
 
-#[async_trait]
 impl ScmService for FakeScm {
-    async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
-        self.requests.lock().push(request.clone());
-        let take_commands = || std::mem::take(&mut *self.commands.lock());
-        match request {
-            ScmRequest::RegisterDatanode(_) => Ok(ScmReply::RegisterDatanode(RegistrationReply {
-                token_keys: vec![key()],
-                heartbeat_interval_ms: self.interval_ms.load(Ordering::SeqCst).max(10),
-                commands: take_commands(),
-            })),
-            ScmRequest::Heartbeat(_) => Ok(ScmReply::Heartbeat(HeartbeatReply {
-                register_again: self.has_forgotten.swap(false, Ordering::SeqCst),
-                token_keys: vec![key()],
-                commands: take_commands(),
-                scrub_request: self.scrub_request.load(Ordering::SeqCst),
-            })),
-            _ => Err(Failure::new(Status::Invalid, "not asked here")),
-        }
+    fn handle(&self, request: ScmRequest) -> BoxFuture<'_, Result<ScmReply, Failure>> {
+        Box::pin(async move {
+            self.requests.lock().push(request.clone());
+            let take_commands = || std::mem::take(&mut *self.commands.lock());
+            match request {
+                ScmRequest::RegisterDatanode(_) => {
+                    Ok(ScmReply::RegisterDatanode(RegistrationReply {
+                        token_keys: vec![key()],
+                        heartbeat_interval_ms: self.interval_ms.load(Ordering::SeqCst).max(10),
+                        commands: take_commands(),
+                    }))
+                }
+                ScmRequest::Heartbeat(_) => Ok(ScmReply::Heartbeat(HeartbeatReply {
+                    register_again: self.has_forgotten.swap(false, Ordering::SeqCst),
+                    token_keys: vec![key()],
+                    commands: take_commands(),
+                    scrub_request: self.scrub_request.load(Ordering::SeqCst),
+                })),
+                _ => Err(Failure::new(Status::Invalid, "not asked here")),
+            }
+        })
     }
 }
 

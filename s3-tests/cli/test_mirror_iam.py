@@ -367,12 +367,14 @@ def flaky_minio():
         server.shutdown()
 
 
-def test_only_a_rejection_by_minio_decides_about_a_user(target, write_export, flaky_minio):
-    def mirror(statuses, *names):
+@pytest.fixture
+def mirror(target, write_export, flaky_minio):
+    def mirror(statuses, *names, user=USER):
+        """Imports these users with `flaky_minio` as the source. Returns the code and output."""
         flaky_minio.statuses = statuses
         export = write_export(
             policies={"all": ALL},
-            users=dict.fromkeys(names, USER),
+            users=dict.fromkeys(names, user),
             user_mappings=mappings(**dict.fromkeys(names, "all")),
         )
         words = [servers.binary(), "mirror", "--iam", export, *target.served_by()]
@@ -381,6 +383,19 @@ def test_only_a_rejection_by_minio_decides_about_a_user(target, write_export, fl
         done = subprocess.run(words, env=keys, capture_output=True, text=True)
         return done.returncode, done.stdout + done.stderr
 
+    return mirror
+
+
+def test_a_disabled_users_key_is_a_difference_unless_the_target_has_it(target, mirror):
+    disabled = USER | {"status": "disabled"}
+    code, text = mirror({}, "ann", user=disabled)
+    assert code == 1 and "DIFFERENT key ann: it was not imported" in text, text
+
+    assert mirror({}, "ann")[0] == 0 and readable(target, "ann") == "ab"
+    assert mirror({}, "ann", user=disabled)[0] == 0 and readable(target, "ann") == ""
+
+
+def test_only_a_rejection_by_minio_decides_about_a_user(target, mirror):
     assert mirror({}, "ann")[0] == 0
 
     for statuses in {"root": 429}, {"root": 302}, {"ann": 507}, {"ann": 302}:

@@ -305,7 +305,7 @@ pub struct ImportAccessKey {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_account: Option<wire::om::ServiceAccount>,
     /// Whether the key is created disabled, so that it is never accepted until it is enabled.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disabled: bool,
 }
 

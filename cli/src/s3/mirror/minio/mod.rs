@@ -203,16 +203,19 @@ impl<'a> IamImport<'a> {
     }
 
     async fn write_key(&self, user: Option<&str>, key: &ImportedKey) -> anyhow::Result<()> {
+        let existing = self.keys.get(&key.id);
         let Some(secret_key) = key.secret.clone() else {
+            // An earlier run may have imported it while it was enabled. It is disabled by now.
+            let is_present =
+                existing.is_some_and(|it| self.is_imported(it) && it.user.as_deref() == user);
             ensure!(
-                !self.args.wants(Property::DisabledKeys),
+                is_present || !self.args.wants(Property::DisabledKeys),
                 "it was not imported, because MinIO cannot confirm the key of a disabled user. \
-                 Add --ignore disabled-keys, and create a new key if the user needs one"
+                 Add --ignore disabled-keys, or enable the user in MinIO and export again"
             );
             return Ok(());
         };
         let access_key = key.id.clone();
-        let existing = self.keys.get(&key.id);
         if let Some(existing) = existing {
             ensure!(self.is_imported(existing), "it was not imported, because another user has it");
             // The secret of a disabled key cannot be compared.

@@ -1,8 +1,8 @@
 //! Links the unoptimized binary at a fixed address on Linux.
 //!
-//! As a position-independent executable it has 400,000 relocations, and applying them takes half of
-//! the CPU time of a short command. The tests start thousands of commands. Optimized builds keep
-//! address space randomization.
+//! As a position-independent executable it has 400,000 relocations, and applying them takes over a
+//! quarter of a short command's CPU time. The tests start thousands of commands. Optimized builds
+//! keep address space randomization.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

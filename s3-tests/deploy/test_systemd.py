@@ -58,6 +58,8 @@ def test_a_home_server_from_its_installation_to_a_dead_disk(tmp_path):
             nas("rm -r /mnt/disk2/*; umount --lazy /mnt/disk2")
             _, alert = inbox.wait_for("/mnt/disk2")
             print(alert)
+            problems = nas("journalctl --unit ferrozone --grep 'WARN|ERROR'")
+            assert "/mnt/disk2" in problems and " INFO " not in problems, problems
 
             mount_new_disk(nas, 2)
             command = re.search("run: (ferrozone disk replace .*)", alert)[1]

@@ -561,21 +561,24 @@ async fn commands_of_old_leaders_and_other_generations_do_nothing() {
     assert!(!node.datanode.report().1[0].is_sealed);
 }
 
-#[tokio::test]
-async fn a_failed_sync_takes_the_disk_out_before_anyone_is_answered() {
-    let node = TestDatanode::new().await;
-    let entry = node.write(1, 1, b"before").await.unwrap();
-    node.disk.set_faults(platform::simulated::DiskFaults {
-        next_sync_fails: true,
-        ..Default::default()
-    });
+#[test]
+fn a_failed_sync_takes_the_disk_out_before_anyone_is_answered() {
+    // With real threads, the fault could hit a checkpoint of the index, which also stops reads.
+    crate::harness::simulated(1, async {
+        let node = TestDatanode::new().await;
+        let entry = node.write(1, 1, b"before").await.unwrap();
+        node.disk.set_faults(platform::simulated::DiskFaults {
+            next_sync_fails: true,
+            ..Default::default()
+        });
 
-    assert_eq!(node.write(1, 2, b"lost").await.unwrap_err().status, Status::Internal);
-    assert!(node.datanode.report().0.is_failed);
-    let syncs = node.disk.sync_count();
-    assert_eq!(node.write(1, 3, b"more").await.unwrap_err().status, Status::Internal);
-    assert_eq!(node.read(&entry, 0, 6).await.unwrap(), b"before");
-    assert_eq!(node.disk.sync_count(), syncs, "no further sync is tried");
+        assert_eq!(node.write(1, 2, b"lost").await.unwrap_err().status, Status::Internal);
+        assert!(node.datanode.report().0.is_failed);
+        let syncs = node.disk.sync_count();
+        assert_eq!(node.write(1, 3, b"more").await.unwrap_err().status, Status::Internal);
+        assert_eq!(node.read(&entry, 0, 6).await.unwrap(), b"before");
+        assert_eq!(node.disk.sync_count(), syncs, "no further sync is tried");
+    });
 }
 
 #[tokio::test]

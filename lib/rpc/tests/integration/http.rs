@@ -194,6 +194,12 @@ impl Server {
     }
 }
 
+/// Returns an address that refuses connections. The port of a closed listener would not do, because
+/// another test may get it next.
+fn absent_peer() -> HostPort {
+    std::net::SocketAddr::from(([127, 0, 0, 1], 1)).into()
+}
+
 fn token(operation: BlockOperation) -> BlockToken {
     let claim = BlockClaim {
         operation,
@@ -692,17 +698,15 @@ async fn idle_strangers_keep_no_node_out() {
 #[tokio::test]
 async fn leader_is_found_beside_peers_that_are_gone_hang_or_lie() {
     let server = Server::start(Arc::default()).await;
-    let refusing = TcpListener::bind("127.0.0.1:0").await.unwrap();
     // The kernel accepts connections here, but nobody reads from them, as if the process were
     // stopped.
     let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut peers = [
         HostPort::from(hanging.local_addr().unwrap()),
-        HostPort::from(refusing.local_addr().unwrap()),
+        absent_peer(),
         impostor("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".to_owned()).await,
         server.peer.clone(),
     ];
-    drop(refusing);
 
     let transport = Transport::new(key(1));
     for _ in 0..peers.len() {
@@ -903,10 +907,7 @@ async fn oversized_messages_are_refused_on_both_sides() {
 
 #[tokio::test]
 async fn absent_peer_is_worth_a_retry() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let peer = HostPort::from(listener.local_addr().unwrap());
-    drop(listener);
-    let om = OmStub::new(Transport::new(key(1)), peer);
+    let om = OmStub::new(Transport::new(key(1)), absent_peer());
     let Err(CallError::Failed(failure)) =
         call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
     else {

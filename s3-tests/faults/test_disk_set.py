@@ -400,6 +400,18 @@ def test_a_damaged_replica_is_replaced_on_its_own_disk(make_disk_server):
 # --- Five voters ----------------------------------------------------------------------------------
 
 
+def has_committed_everything(server):
+    """Status lists a new voter one log entry before the end of its promotion. Until that entry is
+    committed, the group also needs a majority of its old voters.
+    """
+    status = server.status()
+    return all(
+        member["match_index"] == group["commit_index"] == group["log_last_index"]
+        for group in (status["om_group"], status["scm_group"])
+        for member in group["members"]
+    )
+
+
 def start_without_each(server, pairs):
     """Starts a new server without each of these pairs of disks, and reads and writes."""
     server.start()
@@ -410,6 +422,7 @@ def start_without_each(server, pairs):
 
     for pair in pairs:
         server.wait_for_redundancy(server.disks, 5)
+        wait_until("the last promotion", lambda: has_committed_everything(server), DEADLINE_S)
         server.kill()
         with unmounted([server.disks[number] for number in pair]):
             check(server.start(), bodies)

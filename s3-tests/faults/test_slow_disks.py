@@ -170,10 +170,12 @@ def test_busy_disks_are_not_excluded_and_overload_is_slow_down(make_cluster):
 @pytest.mark.parametrize("datanodes", [3, 6])
 @pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGUSR1], ids=["hangs", "slows"])
 def test_a_sick_disk_is_avoided(make_cluster, datanodes, fault):
-    cluster = make_cluster(datanodes, 16)
+    disk_rate = 16
+    cluster = make_cluster(datanodes, disk_rate)
     with Uploads(cluster, 16) as uploads:
         uploads.wait_for_more(16)
-        healthy = uploads.rate(24)
+        # Uploads end in bursts, so a sample can exceed what the disks sustain with three replicas.
+        healthy = min(uploads.rate(24), disk_rate * datanodes / 3)
 
         began = time.monotonic()
         signal_disk(cluster.disks[0], fault)

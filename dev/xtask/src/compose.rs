@@ -11,11 +11,11 @@ use xtask::workspace::{Profile, Workspace};
 
 use crate::ComposeArguments;
 
-/// The small run of the CI. It ends in time whatever happens. Most of its time is for making a
-/// base image, if none can be pulled.
+/// The size of the small test that CI runs.
 const SMALL_FILES: u64 = 200;
 const SMALL_MEGABYTES: u64 = 20;
-const SMALL_DEADLINE_S: u64 = 600;
+/// This only ends a test that hangs. On two busy cores the test takes over ten minutes.
+const SMALL_DEADLINE_S: u64 = 1800;
 
 /// Runs the test. Returns true if it passed.
 pub(crate) fn run(workspace: &Workspace, arguments: &ComposeArguments) -> Result<bool> {

@@ -36,11 +36,6 @@ impl Replicas {
             }
 
             // A learner may turn out to be a voter when its log is applied.
-            let is_voter = |info: &GroupInfo| {
-                info.members
-                    .iter()
-                    .any(|it| it.member.raft_id == info.raft_id && it.role == MemberRole::Voter)
-            };
             let may_lead = |info: &Option<GroupInfo>| {
                 info.as_ref()
                     .is_none_or(|it| it.recovery.conflicts.is_empty() && (!is_late || is_voter(it)))
@@ -87,8 +82,7 @@ impl Replicas {
     async fn reject_without_majority(&self, voters: &Voters) -> anyhow::Result<()> {
         let replicas = voters.all();
         let is_alive = |id: &u64| replicas.get(id).is_some_and(|it| !it.bulkhead.is_stopped());
-        let infos = replicas.values().filter_map(|replica| replica.info());
-        let newest = infos.max_by_key(|info| (info.recovery.log_last_term, info.log_last_index));
+        let newest = likely_leader(replicas.values().filter_map(|replica| replica.info()));
         if newest.as_ref().is_some_and(|info| self.has_remote_member(info)) {
             return Ok(());
         }
@@ -145,9 +139,83 @@ impl Replicas {
     }
 }
 
+/// Returns whether the replica that gave this view considers itself a voter.
+fn is_voter(info: &GroupInfo) -> bool {
+    info.members.iter().any(|it| it.member.raft_id == info.raft_id && it.role == MemberRole::Voter)
+}
+
+/// Returns the view of the replica that would win an election: the voter with the newest log, or a
+/// learner if no voter runs.
+///
+/// A new learner receives the log before it applies it. Meanwhile its log is as new as the
+/// leader's, but it lists no members, or members that were replaced long ago.
+fn likely_leader(views: impl Iterator<Item = GroupInfo>) -> Option<GroupInfo> {
+    views.max_by_key(|it| (is_voter(it), it.recovery.log_last_term, it.log_last_index))
+}
+
 /// Returns a line for each replica that has stopped, with the reason.
 fn stop_reasons(voters: &Voters) -> impl Iterator<Item = String> + use<> {
     let line =
         |it: Arc<Replica>| Some(format!("{}: {}", it.disk.name(), it.bulkhead.stop_reason()?));
     voters.all().into_values().filter_map(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+    use wire::cluster::group::{Member, RecoveryInfo};
+
+    use super::*;
+
+    /// Returns the view of a replica whose log ends at `index` of term 1, and that lists `voters`.
+    fn view(raft_id: u64, index: u64, voters: &[u64]) -> GroupInfo {
+        let voter = |id: &u64| MemberInfo {
+            member: Member {
+                raft_id: *id,
+                directory_id: Uuid::nil(),
+                node: format!("a:/d{id}"),
+                address: "a:1".parse().unwrap(),
+            },
+            role: MemberRole::Voter,
+            is_leader: false,
+            match_index: None,
+            is_active: None,
+            is_full: false,
+            is_behind: false,
+            snapshot_failure: None,
+        };
+        GroupInfo {
+            group: "om".to_owned(),
+            raft_id,
+            term: 1,
+            leader: None,
+            commit_index: 0,
+            applied_index: 0,
+            log_first_index: 1,
+            log_last_index: index,
+            state_hash: String::new(),
+            members: voters.iter().map(voter).collect(),
+            vote: 0,
+            protection: Default::default(),
+            recovery: RecoveryInfo { log_last_term: 1, ..RecoveryInfo::default() },
+        }
+    }
+
+    fn chosen<const N: usize>(views: [GroupInfo; N]) -> Option<u64> {
+        likely_leader(views.into_iter()).map(|info| info.raft_id)
+    }
+
+    #[test]
+    fn a_learner_that_has_not_applied_its_log_does_not_decide_the_quorum() {
+        for outdated in [&[][..], &[1], &[1, 2, 3]] {
+            let views = [view(3, 89, &[2, 3, 4]), view(4, 90, &[2, 3, 4]), view(5, 90, outdated)];
+            assert_eq!(chosen(views), Some(4), "{outdated:?}");
+        }
+    }
+
+    #[test]
+    fn a_learner_decides_the_quorum_if_no_voter_runs() {
+        assert_eq!(chosen([view(4, 90, &[1, 2, 3]), view(5, 10, &[1])]), Some(4));
+        assert_eq!(chosen([]), None);
+    }
 }

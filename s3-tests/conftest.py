@@ -43,6 +43,17 @@ def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if not is_left_out(item)]
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds the errors of a failed test's own servers to its report, because CI keeps no files."""
+    report = yield
+    directory = (item.funcargs or {}).get("tmp_path")
+    if report.failed and directory:
+        for path, lines in servers.last_errors(directory).items():
+            report.sections.append((f"errors in {path.relative_to(directory)}", "\n".join(lines)))
+    return report
+
+
 @pytest.fixture(scope="session", autouse=True)
 def state_directory(tmp_path_factory):
     """Keeps the servers' notes of their disks out of the user's home, and away from later runs."""

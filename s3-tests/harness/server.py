@@ -12,6 +12,7 @@ import signal
 import subprocess
 import urllib.error
 import urllib.request
+from typing import ClassVar
 
 from harness.waiting import wait_until
 
@@ -153,6 +154,8 @@ class Server:
     start_deadline_s = 30
     # The binary of the next start, if it is not the one under test.
     program = None
+    # The log file of every server that this process has started.
+    log_paths: ClassVar[set[pathlib.Path]] = set()
 
     def __init__(self, directory, config=None, environment=None):
         self.directory = pathlib.Path(directory)
@@ -183,6 +186,7 @@ class Server:
     def launch(self, environment=None):
         """Starts the process without waiting."""
         (self.data / "endpoints.json").unlink(missing_ok=True)
+        self.log_paths.add(self.log_path)
         inherited = {
             k: v
             for k, v in os.environ.items()
@@ -292,6 +296,17 @@ class Server:
     def resident_bytes(self):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(r"VmRSS:\s+(\d+) kB", status)[1]) * 1024
+
+
+def last_errors(directory, count=5):
+    """Returns the last errors and panics of each server below `directory`, by its log file."""
+    found = {}
+    for path in sorted(Server.log_paths):
+        if path.is_relative_to(directory) and path.is_file():
+            log = strip_colours(path.read_text(errors="replace"))
+            if lines := re.findall(r"^.*(?:\bERROR\b|panicked at.*\n).*", log, re.MULTILINE):
+                found[path] = lines[-count:]
+    return found
 
 
 def strip_colours(text):

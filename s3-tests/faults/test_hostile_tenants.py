@@ -3,6 +3,7 @@
 import itertools
 import pathlib
 import re
+import statistics
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,11 @@ from harness.targets import Target, Webhook, key_of, notify
 pytestmark = pytest.mark.slow
 
 ATTACK_S = 60
+# On a slow machine, the attacks continue until the victim has completed this many rounds.
+ROUNDS_MIN = 20
+# How many times longer the victim's median round may take than on a server that is not attacked.
+# With two cores, it takes about eight times longer.
+SLOWDOWN_MAX = 30
 RESIDENT_BYTES_MAX = 512 << 20
 
 
@@ -62,18 +68,36 @@ def attacks_on(server, remote, webhook):
     }
 
 
+class OrdinaryTenant:
+    """An account that uses S3, STS and the console. It does not retry, so any error fails it."""
+
+    def __init__(self, server):
+        self.caller, self.console = Caller(server).new_account(), address_of(server, "console")
+        self.bucket = self.caller.new_bucket()
+        self.seconds = []
+
+    def run_round(self, key):
+        """Uses each service once, and records how long that took."""
+        caller, begun = self.caller, time.monotonic()
+        put(caller.s3, self.bucket, key, key.encode())
+        assert body_of(caller.s3, self.bucket, key) == key.encode()
+        caller.session()
+        session = session_of(sign_in(self.console, caller.access_key, caller.secret_key))
+        assert send(self.console, "GET", "/api/session", session).status == 200
+        self.seconds.append(time.monotonic() - begun)
+
+
 @pytest.mark.timeout(600)
 def test_another_account_is_served_during_all_attacks(make_server):
     server, remote = make_server().start(), make_server().start()
-    root, console = Caller(server), address_of(server, "console")
+    root = Caller(server)
     webhook = Webhook(lambda _, record: 200 if key_of(record).startswith("good") else 500)
     hook, attacks = attacks_on(server, remote, webhook)
     heavy, _ = iam_attacks.heavy_account(root)
 
     bucket, copy, target = replicated_bucket(server, remote)
     notify(root.s3, bucket, hook.rule())
-    victim = root.new_account()
-    own, copies = victim.new_bucket(), Caller(remote).s3
+    victim, control, copies = OrdinaryTenant(server), OrdinaryTenant(remote), Caller(remote).s3
     has_ended = threading.Event()
 
     def repeat(attack):
@@ -82,20 +106,16 @@ def test_another_account_is_served_during_all_attacks(make_server):
             if has_ended.is_set():
                 return rounds
 
-    # The clients do not retry, so every error fails the test.
-    times, backlog, end = [], 0, time.monotonic() + ATTACK_S
+    # The control alternates with the victim, so the machine's load slows both alike.
+    times, backlog, end = victim.seconds, 0, time.monotonic() + ATTACK_S
     with iam_attacks.CallFlood(heavy, tag_user=300) as flood, ThreadPoolExecutor(4) as pool:
         running = {name: pool.submit(repeat, attack) for name, attack in attacks.items()}
         try:
-            while (begun := time.monotonic()) < end:
+            while time.monotonic() < end or len(times) < ROUNDS_MIN:
                 key = f"good{len(times)}"
-                put(victim.s3, own, key, key.encode())
-                assert body_of(victim.s3, own, key) == key.encode()
+                victim.run_round(key)
+                control.run_round(key)
                 put(root.s3, bucket, key, key.encode())
-                victim.session()
-                session = session_of(sign_in(console, victim.access_key, victim.secret_key))
-                assert send(console, "GET", "/api/session", session).status == 200
-                times.append(time.monotonic() - begun)
                 if len(times) % 10 == 0:
                     backlog = max(backlog, len(times) - len(keys_of(copies, copy)))
         finally:
@@ -104,11 +124,13 @@ def test_another_account_is_served_during_all_attacks(make_server):
         calls = flood.end()
 
     peak = peak_resident_bytes(server)
+    slowdown = statistics.median(times) / statistics.median(control.seconds)
     print(f"attacks: {rounds}, {calls}")
     print(f"victim: {len(times)} rounds, the slowest {max(times):.2f} s, {backlog} replicas behind")
+    print(f"victim: {slowdown:.1f} times as slow as the control")
     print(f"server: at most {peak >> 20} MiB")
     assert calls["tag_user: 200"] > 300
-    assert len(times) >= 20 and backlog <= max(5, len(times) / 10)
+    assert slowdown <= SLOWDOWN_MAX and backlog <= max(5, len(times) / 10)
     assert peak < RESIDENT_BYTES_MAX
 
     assert target.wait_until_idle()["failures"] == 0

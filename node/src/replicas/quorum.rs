@@ -92,9 +92,11 @@ impl Replicas {
             .filter(|it| it.role == MemberRole::Voter)
             .map(|it| it.member.raft_id)
             .collect();
-        let is_opening = replicas.values().any(|it| !it.is_running() && !it.bulkhead.is_stopped());
+        // A replica that this view does not list may know a newer membership once it is open.
+        let is_unlisted_opening =
+            replicas.iter().any(|(id, it)| !all.contains(id) && is_alive(id) && !it.is_running());
         let alive = all.iter().filter(|id| is_alive(id)).count();
-        if 2 * alive > all.len() || (is_opening && all.is_empty()) {
+        if 2 * alive > all.len() || is_unlisted_opening {
             return Ok(());
         }
 
@@ -145,12 +147,14 @@ fn is_voter(info: &GroupInfo) -> bool {
 }
 
 /// Returns the view of the replica that would win an election: the voter with the newest log, or a
-/// learner if no voter runs.
+/// learner if no voter runs. With equal logs, the highest commit index has the newest membership.
 ///
 /// A new learner receives the log before it applies it. Meanwhile its log is as new as the
 /// leader's, but it lists no members, or members that were replaced long ago.
 fn likely_leader(views: impl Iterator<Item = GroupInfo>) -> Option<GroupInfo> {
-    views.max_by_key(|it| (is_voter(it), it.recovery.log_last_term, it.log_last_index))
+    views.max_by_key(|it| {
+        (is_voter(it), it.recovery.log_last_term, it.log_last_index, it.commit_index)
+    })
 }
 
 /// Returns a line for each replica that has stopped, with the reason.
@@ -167,16 +171,16 @@ mod tests {
 
     use super::*;
 
-    /// Returns the view of a replica whose log ends at `index` of term 1, and that lists `voters`.
-    fn view(raft_id: u64, index: u64, voters: &[u64]) -> GroupInfo {
-        let voter = |id: &u64| MemberInfo {
+    /// Returns the view of a replica whose log ends at `index` of term 1.
+    fn view(raft_id: u64, index: u64, voters: &[u64], learners: &[u64]) -> GroupInfo {
+        let member = |id: &u64| MemberInfo {
             member: Member {
                 raft_id: *id,
                 directory_id: Uuid::nil(),
                 node: format!("a:/d{id}"),
                 address: "a:1".parse().unwrap(),
             },
-            role: MemberRole::Voter,
+            role: if voters.contains(id) { MemberRole::Voter } else { MemberRole::Learner },
             is_leader: false,
             match_index: None,
             is_active: None,
@@ -194,7 +198,7 @@ mod tests {
             log_first_index: 1,
             log_last_index: index,
             state_hash: String::new(),
-            members: voters.iter().map(voter).collect(),
+            members: voters.iter().chain(learners).map(member).collect(),
             vote: 0,
             protection: Default::default(),
             recovery: RecoveryInfo { log_last_term: 1, ..RecoveryInfo::default() },
@@ -207,15 +211,23 @@ mod tests {
 
     #[test]
     fn a_learner_that_has_not_applied_its_log_does_not_decide_the_quorum() {
-        for outdated in [&[][..], &[1], &[1, 2, 3]] {
-            let views = [view(3, 89, &[2, 3, 4]), view(4, 90, &[2, 3, 4]), view(5, 90, outdated)];
-            assert_eq!(chosen(views), Some(4), "{outdated:?}");
+        let voter = |raft_id, index| view(raft_id, index, &[3, 4], &[5]);
+        for (voters, learners) in [(&[][..], &[][..]), (&[1, 2, 3], &[]), (&[2, 3, 4], &[5])] {
+            let views = [voter(3, 89), voter(4, 90), view(5, 90, voters, learners)];
+            assert_eq!(chosen(views), Some(4), "{voters:?}");
         }
     }
 
     #[test]
+    fn a_follower_that_has_not_applied_a_removal_does_not_decide_the_quorum() {
+        let leader = GroupInfo { commit_index: 90, ..view(1, 90, &[1, 2, 4], &[]) };
+        let follower = GroupInfo { commit_index: 89, ..view(4, 90, &[1, 2, 3, 4], &[]) };
+        assert_eq!(chosen([leader, follower]), Some(1));
+    }
+
+    #[test]
     fn a_learner_decides_the_quorum_if_no_voter_runs() {
-        assert_eq!(chosen([view(4, 90, &[1, 2, 3]), view(5, 10, &[1])]), Some(4));
+        assert_eq!(chosen([view(4, 90, &[1, 2, 3], &[4]), view(5, 10, &[1], &[])]), Some(4));
         assert_eq!(chosen([]), None);
     }
 }

@@ -3,7 +3,6 @@
 import itertools
 import pathlib
 import re
-import statistics
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -22,8 +21,8 @@ pytestmark = pytest.mark.slow
 ATTACK_S = 60
 # On a slow machine, the attacks continue until the victim has completed this many rounds.
 ROUNDS_MIN = 20
-# How many times longer the victim's median round may take than on a server that is not attacked.
-# With two cores, it takes about eight times longer.
+# How many times longer the victim's rounds may take in total than on a server that is not attacked.
+# With two cores, they take about seven times longer.
 SLOWDOWN_MAX = 30
 RESIDENT_BYTES_MAX = 512 << 20
 
@@ -69,10 +68,14 @@ def attacks_on(server, remote, webhook):
 
 
 class OrdinaryTenant:
-    """An account that uses S3, STS and the console. It does not retry, so any error fails it."""
+    """An account that uses S3, STS and the console. It does not retry, so any error fails it.
 
-    def __init__(self, server):
-        self.caller, self.console = Caller(server).new_account(), address_of(server, "console")
+    Each of its rounds also stores an object in `root_bucket`, as the root user.
+    """
+
+    def __init__(self, server, root_bucket):
+        self.root, self.root_bucket = Caller(server), root_bucket
+        self.caller, self.console = self.root.new_account(), address_of(server, "console")
         self.bucket = self.caller.new_bucket()
         self.seconds = []
 
@@ -81,6 +84,7 @@ class OrdinaryTenant:
         caller, begun = self.caller, time.monotonic()
         put(caller.s3, self.bucket, key, key.encode())
         assert body_of(caller.s3, self.bucket, key) == key.encode()
+        put(self.root.s3, self.root_bucket, key, key.encode())
         caller.session()
         session = session_of(sign_in(self.console, caller.access_key, caller.secret_key))
         assert send(self.console, "GET", "/api/session", session).status == 200
@@ -97,7 +101,8 @@ def test_another_account_is_served_during_all_attacks(make_server):
 
     bucket, copy, target = replicated_bucket(server, remote)
     notify(root.s3, bucket, hook.rule())
-    victim, control, copies = OrdinaryTenant(server), OrdinaryTenant(remote), Caller(remote).s3
+    victim, copies = OrdinaryTenant(server, bucket), Caller(remote).s3
+    control = OrdinaryTenant(remote, versioned_bucket(remote))
     has_ended = threading.Event()
 
     def repeat(attack):
@@ -115,7 +120,6 @@ def test_another_account_is_served_during_all_attacks(make_server):
                 key = f"good{len(times)}"
                 victim.run_round(key)
                 control.run_round(key)
-                put(root.s3, bucket, key, key.encode())
                 if len(times) % 10 == 0:
                     backlog = max(backlog, len(times) - len(keys_of(copies, copy)))
         finally:
@@ -124,7 +128,7 @@ def test_another_account_is_served_during_all_attacks(make_server):
         calls = flood.end()
 
     peak = peak_resident_bytes(server)
-    slowdown = statistics.median(times) / statistics.median(control.seconds)
+    slowdown = sum(times) / sum(control.seconds)
     print(f"attacks: {rounds}, {calls}")
     print(f"victim: {len(times)} rounds, the slowest {max(times):.2f} s, {backlog} replicas behind")
     print(f"victim: {slowdown:.1f} times as slow as the control")

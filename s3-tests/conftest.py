@@ -43,14 +43,17 @@ def pytest_collection_modifyitems(config, items):
     items[:] = [item for item in items if not is_left_out(item)]
 
 
+def pytest_runtest_logstart():
+    servers.LOGS_OF_TEST.clear()
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
+def pytest_runtest_makereport():
     """Adds the errors of a failed test's own servers to its report, because CI keeps no files."""
     report = yield
-    directory = (item.funcargs or {}).get("tmp_path")
-    if report.failed and directory:
-        for path, lines in servers.last_errors(directory).items():
-            report.sections.append((f"errors in {path.relative_to(directory)}", "\n".join(lines)))
+    if report.failed:
+        for path, lines in servers.last_errors().items():
+            report.sections.append((f"errors in {path}", "\n".join(lines)))
     return report
 
 

@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from harness.server import binary
+from harness.server import LOGS_OF_TEST, binary
 from harness.waiting import wait_until
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -35,6 +35,7 @@ class Host:
     def __init__(self, home, enter=()):
         home.mkdir(exist_ok=True)
         self.home, self.enter, self.processes = home, enter, []
+        LOGS_OF_TEST.add(home / "log")
         path = f"{pathlib.Path(binary()).parent}:{os.environ['PATH']}"
         self.where = dict(env={"HOME": str(home), "PATH": path, **SETTINGS}, cwd=home, text=True)
 

@@ -12,7 +12,6 @@ import signal
 import subprocess
 import urllib.error
 import urllib.request
-from typing import ClassVar
 
 from harness.waiting import wait_until
 
@@ -23,6 +22,8 @@ ALT_SECRET_KEY = "altsecretkey0000000000000000000000000002"
 ALT_ID = "alt-user-id"
 REGION = "us-east-1"
 DOMAIN = "s3.test"
+# The log files of the servers that the current test and its fixtures have made.
+LOGS_OF_TEST = set()
 
 # Small sizes, so that a few MiB of data already fill several containers and log segments and make
 # files grow.
@@ -154,14 +155,13 @@ class Server:
     start_deadline_s = 30
     # The binary of the next start, if it is not the one under test.
     program = None
-    # The log file of every server that this process has started.
-    log_paths: ClassVar[set[pathlib.Path]] = set()
 
     def __init__(self, directory, config=None, environment=None):
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
         self.data = self.directory / "data"
         self.log_path = self.directory / "server.log"
+        LOGS_OF_TEST.add(self.log_path)
         self.out_path = self.directory / "server.out"
         self.config_path = self.directory / "config.toml"
         self.config_path.write_text(to_toml(merged(default_config(), config or {})))
@@ -186,7 +186,6 @@ class Server:
     def launch(self, environment=None):
         """Starts the process without waiting."""
         (self.data / "endpoints.json").unlink(missing_ok=True)
-        self.log_paths.add(self.log_path)
         inherited = {
             k: v
             for k, v in os.environ.items()
@@ -298,11 +297,11 @@ class Server:
         return int(re.search(r"VmRSS:\s+(\d+) kB", status)[1]) * 1024
 
 
-def last_errors(directory, count=5):
-    """Returns the last errors and panics of each server below `directory`, by its log file."""
+def last_errors(count=5):
+    """Returns the last errors and panics of each server of the current test, by its log file."""
     found = {}
-    for path in sorted(Server.log_paths):
-        if path.is_relative_to(directory) and path.is_file():
+    for path in sorted(LOGS_OF_TEST):
+        if path.is_file():
             log = strip_colours(path.read_text(errors="replace"))
             if lines := re.findall(r"^.*(?:\bERROR\b|panicked at.*\n).*", log, re.MULTILINE):
                 found[path] = lines[-count:]

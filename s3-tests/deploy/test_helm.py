@@ -427,7 +427,7 @@ def test_a_cluster(namespace):
             namespace.check(objects)
         upgrade.result()
     assert len({pod for pod, _ in namespace.kubelet.stopped}) == 3
-    assert "feature level 7" in namespace.run("ferrozone admin upgrade status")
+    assert "feature level 8" in namespace.run("ferrozone admin upgrade status")
     namespace.check(objects)
 
     # The secret is changed while the cluster is stopped.

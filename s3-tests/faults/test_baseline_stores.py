@@ -336,7 +336,7 @@ def fill_more(store):
     root.s3.put_object(Bucket="snapped", Key="owned", Body=b"owned", **OWNED_KEY)
 
 
-def check_that_work_goes_on(store, webhook, level=6):
+def check_that_work_goes_on(store, webhook, level=7):
     assert json.loads(admin(store, "upgrade", "status", "--json"))["om_level"] == level
     s3 = Caller(store).s3
     (upload,) = s3.list_multipart_uploads(Bucket="kept")["Uploads"]

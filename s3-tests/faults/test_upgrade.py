@@ -29,7 +29,7 @@ from harness.server import (
 from harness.waiting import wait_until
 
 DIRECTORIES = pathlib.Path(__file__).with_name("directories")
-NEWEST_LEVEL = 6
+NEWEST_LEVEL = 7
 KEPT_CONFIG = merged(SMALL_SIZES, {"node": {"name": "kept"}})
 PREVIOUS = os.environ.get("FERROZONE_PREVIOUS_BIN")
 DEADLINE_S = 120

@@ -67,9 +67,9 @@ impl Network {
     ) -> axum::Router {
         let verifier = Verifier::of_node(key, vec![self.own.clone()]);
         let replicas = served.peers.clone();
-        // Pre-release versions cannot run alongside this one (see `recovery::upgrade`).
+        // Older versions cannot run alongside this one (see `recovery::upgrade`).
         verifier.require_level(move || {
-            replicas.iter().map(|it| it.level()).fold(FeatureLevel::V0_5, Ord::max)
+            replicas.iter().map(|it| it.level()).fold(FeatureLevel::SERVED, Ord::max)
         });
 
         let mut router = node_router(node, verifier.clone());

@@ -1,7 +1,7 @@
-//! Upgrades a store from a pre-release version at startup.
+//! Upgrades a store from 0.5.0 or 0.4.0 at startup.
 //!
 //! Normally an upgraded cluster keeps writing the old formats, and can be downgraded, until the
-//! operator runs `admin upgrade finalize`. This version cannot write the pre-release formats, so it
+//! operator runs `admin upgrade finalize`. This version cannot write the older formats, so it
 //! raises the *feature level* (the format version of a Raft group) automatically. The only way to
 //! roll back is the backup that this module takes first.
 //!
@@ -27,8 +27,6 @@ use super::backup_file::sync_and_verify;
 use super::backup_schedule::{append_backup, time_text};
 use crate::config::{BEFORE_UPGRADE, Config, Group};
 
-/// The lowest feature level at which this version serves.
-const LEVEL: FeatureLevel = FeatureLevel::V0_5;
 /// How often the feature levels are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before a retry. Each attempt may read all metadata.
@@ -70,7 +68,7 @@ impl Upgrade {
             if self.is_old(Group::Om(id)).await? {
                 self.back_up(&[Group::Om(id)]).await?;
                 let group = self.backups.om_client.group(id);
-                call_om(&*group, RaiseFeatureLevel { level: LEVEL }).await?;
+                call_om(&*group, RaiseFeatureLevel { level: FeatureLevel::SERVED }).await?;
             }
             anyhow::Ok(())
         };
@@ -125,7 +123,7 @@ impl Upgrade {
             *is_backed_up = true;
         }
 
-        let raise = RaiseFeatureLevel { level: LEVEL };
+        let raise = RaiseFeatureLevel { level: FeatureLevel::SERVED };
         if groups.contains(&Group::Scm) {
             call_scm(&*self.backups.scm_client, raise.clone()).await?;
         }
@@ -194,6 +192,6 @@ impl Upgrade {
             }
             Group::Scm => call_scm(&*self.backups.scm_client, GetFeatureLevel {}).await?,
         };
-        Ok(level < LEVEL)
+        Ok(level < FeatureLevel::SERVED)
     }
 }

@@ -261,7 +261,7 @@ impl Replicas {
             None if voters.group.added().is_some() => {
                 // A founder that was killed before it logged its feature level must not end up with
                 // a higher level than the store.
-                (replica.join, replica.first_level) = (true, FeatureLevel::V0_5);
+                (replica.join, replica.first_level) = (true, FeatureLevel::SERVED);
             }
             None => replica.join = member.raft_id != 1,
         }

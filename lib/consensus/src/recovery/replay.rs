@@ -77,7 +77,7 @@ pub(super) fn build<M: StateMachine + Default>(
         roles: MemberRoles { voters: vec![me.raft_id], ..MemberRoles::default() },
         members: vec![me],
         installed: true,
-        level: progress.level.max(FeatureLevel::V0_5),
+        level: progress.level.max(FeatureLevel::SERVED),
         position,
         ..progress
     };

@@ -39,10 +39,15 @@ impl FeatureLevel {
     pub const V0_4: Self = Self(5);
     /// The level of 0.5.0, the first published release. All changes after 0.4.0 share it.
     pub const V0_5: Self = Self(6);
+    /// The level of 0.6.0. All changes after 0.5.0 share it.
+    pub const V0_6: Self = Self(7);
+    /// The lowest level at which this binary serves. An older store is backed up and raised to it
+    /// at startup, and older binaries cannot run alongside this one.
+    pub const SERVED: Self = Self::V0_6;
 
     /// Returns the highest level that this binary supports.
     pub fn newest() -> Self {
-        Self(Self::V0_5.0 + u32::from(HAS_TEST_LEVEL.load(Ordering::Relaxed)))
+        Self(Self::V0_6.0 + u32::from(HAS_TEST_LEVEL.load(Ordering::Relaxed)))
     }
 
     /// Makes this binary support one more level, to imitate the next release. Only the binary for

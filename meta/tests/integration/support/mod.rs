@@ -227,7 +227,7 @@ impl OmFixture {
         access_key: &str,
         secret: &str,
     ) -> Result<(), CallError> {
-        self.call(RaiseFeatureLevel { level: FeatureLevel::V0_5 }).await?;
+        self.call(RaiseFeatureLevel { level: FeatureLevel::SERVED }).await?;
         let key = RootKey::new(access_key.into(), Secret(secret.into()));
         let sync = SyncRootKey { user: user("root"), key, purpose: RootKeyPurpose::Force };
         self.call(sync).await.map(drop)

@@ -73,9 +73,9 @@ async fn finalize(context: &AdminContext, _: FinalizeUpgrade) -> ApiResult<Upgra
     Ok(UpgradeStatus { om_level: level, scm_level: level, ..status })
 }
 
-/// Returns whether the nodes have yet to back up and upgrade a store from before the first release.
+/// Returns whether the nodes have yet to back up and upgrade a store of an older version.
 pub(crate) async fn awaits_backup(context: &AdminContext) -> ApiResult<bool> {
-    Ok(context.om_of(OmGroupId::FIRST, GetFeatureLevel {}).await? < FeatureLevel::V0_5)
+    Ok(context.om_of(OmGroupId::FIRST, GetFeatureLevel {}).await? < FeatureLevel::SERVED)
 }
 
 /// Returns the levels of OM and SCM, and the OM groups whose levels are unknown.

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use auth::Action;
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
-    CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, EXPIRES, HeaderName, HeaderValue, RANGE,
+    CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, EXPIRES, HeaderName, HeaderValue, IF_RANGE, RANGE,
 };
 use http::{HeaderMap, StatusCode};
 use rpc::service::CallError;
@@ -40,7 +40,7 @@ use crate::protocol::object::headers::{
 use crate::protocol::object::ids::part_number;
 use crate::protocol::object::{checksum, lock};
 use crate::protocol::request::range::ByteRange;
-use crate::protocol::request::read_conditions::{PreconditionResult, READ};
+use crate::protocol::request::read_conditions::{PreconditionResult, READ, is_same_version};
 use crate::protocol::response::{self, HandlerResult, Response, set};
 use crate::protocol::xml::XmlWriter;
 
@@ -90,7 +90,7 @@ pub(crate) async fn read(
         return Ok(response);
     }
 
-    let resolved = requested.resolve(info)?;
+    let resolved = requested.resolve(context.headers(), info)?;
     let mut response = describe(context, &bucket, info, &resolved)?;
     let replica = info.attributes.is_replica().then_some("REPLICA");
     if let Some(status) = replica.or(found.replication_status.map(ReplicationStatus::name)) {
@@ -326,14 +326,18 @@ fn check_preconditions(
         }
         PreconditionResult::NotModified => {
             let mut response = response::empty(StatusCode::NOT_MODIFIED);
-            response::set_etag(response.headers_mut(), info.head.etag);
-            response::set_last_modified(response.headers_mut(), info.head.modified_ms);
-            if let Some(cache_control) = &info.attributes.cache_control {
-                set_stored_header(
-                    response.headers_mut(),
-                    CACHE_CONTROL,
-                    stored_header_value(cache_control),
-                );
+            let headers = response.headers_mut();
+            response::set_etag(headers, info.head.etag);
+            response::set_last_modified(headers, info.head.modified_ms);
+
+            // A cache renews its copy by these, so they must be those of a 200 (RFC 9110 section
+            // 15.4.5).
+            let mut of_success = HeaderMap::new();
+            set_attributes(&mut of_success, info, drop_in::header_text(context));
+            override_headers(context, &mut of_success)?;
+            for name in [CACHE_CONTROL, EXPIRES] {
+                let value = of_success.remove(&name);
+                set_stored_header(headers, name, value);
             }
             Ok(Some(response))
         }
@@ -345,6 +349,8 @@ fn check_preconditions(
 enum RequestedRange {
     Whole,
     Range(ByteRange),
+    /// This range if the object is the one that `If-Range` describes, and otherwise all of it.
+    Resumed(ByteRange),
     Part(u32),
 }
 
@@ -367,6 +373,9 @@ impl RequestedRange {
         let part = context.query.get("partNumber");
         match (part, range) {
             (None, None) => Ok(Self::Whole),
+            (None, Some(range)) if context.headers().contains_key(IF_RANGE) => {
+                Ok(Self::Resumed(range))
+            }
             (None, Some(range)) => Ok(Self::Range(range)),
             (Some(_), Some(_)) => Err(S3Error::invalid_request(
                 "Cannot specify both Range header and partNumber query parameter",
@@ -375,18 +384,23 @@ impl RequestedRange {
         }
     }
 
-    /// Returns the byte from which to look up blocks. The object's size is not known yet, so this
-    /// is 0 for a range of last bytes.
+    /// Returns the byte from which to look up blocks. The object is not known yet, so this is 0
+    /// if the first byte depends on its size or its ETag.
     fn first_byte(self) -> u64 {
         match self {
             Self::Range(ByteRange::Span(first, _) | ByteRange::From(first)) => first,
-            Self::Range(ByteRange::Last(_)) | Self::Whole | Self::Part(_) => 0,
+            Self::Range(ByteRange::Last(_)) | Self::Resumed(_) | Self::Whole | Self::Part(_) => 0,
         }
     }
 
-    fn resolve(self, info: &KeyInfo) -> Result<ResolvedRange, S3Error> {
+    fn resolve(self, headers: &HeaderMap, info: &KeyInfo) -> Result<ResolvedRange, S3Error> {
         let size = info.head.size;
         match self {
+            Self::Resumed(range) => {
+                let is_same = |value| is_same_version(value, info.head.etag, info.head.modified_ms);
+                let is_unchanged = headers.get_all(IF_RANGE).iter().all(is_same);
+                if is_unchanged { Self::Range(range) } else { Self::Whole }.resolve(headers, info)
+            }
             Self::Whole => Ok(ResolvedRange {
                 bytes: 0..size,
                 is_partial: false,

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 
 use http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
-    CONTENT_TYPE, EXPIRES, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
-    RANGE,
+    CONTENT_TYPE, EXPIRES, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
+    IF_UNMODIFIED_SINCE, RANGE,
 };
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -25,7 +25,7 @@ use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 
 /// The headers of S3's operations that HTTP defines. All others begin with `x-amz-`.
-const STANDARD_HEADERS: [HeaderName; 12] = [
+const STANDARD_HEADERS: [HeaderName; 13] = [
     CACHE_CONTROL,
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
@@ -36,6 +36,7 @@ const STANDARD_HEADERS: [HeaderName; 12] = [
     IF_MATCH,
     IF_MODIFIED_SINCE,
     IF_NONE_MATCH,
+    IF_RANGE,
     IF_UNMODIFIED_SINCE,
     RANGE,
 ];

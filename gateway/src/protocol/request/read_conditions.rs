@@ -1,7 +1,7 @@
 //! The conditions (`If-*` headers) of reads and of the source of a copy. They are checked here,
 //! against the version that OM returned.
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use wire::clock::UnixMs;
 use wire::object::checksum::Etag;
 
@@ -88,6 +88,15 @@ impl ConditionHeaders {
             None => PreconditionResult::Holds,
         }
     }
+}
+
+/// Whether the value of `If-Range` describes this version, so that a resumed download may continue
+/// with a range of it (RFC 9110 section 13.1.5). Only a strong ETag or the exact date does.
+pub(crate) fn is_same_version(if_range: &HeaderValue, etag: Etag, modified_ms: UnixMs) -> bool {
+    if_range.to_str().is_ok_and(|validator| {
+        Etag::parse(validator) == Some(etag)
+            || seconds_of_date(validator) == Some(modified_ms / 1000)
+    })
 }
 
 /// Whether a list of ETags contains this one, or is `*`. Items may be quoted or bare, weak or

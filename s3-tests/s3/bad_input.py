@@ -587,7 +587,7 @@ DOCUMENTS = [
     Row("deep XML", lambda t: t.post("delete=", deep_xml(10_000)), [MALFORMED_XML]),
     Row(
         "huge XML",
-        lambda t: t.post("delete=", b"<Delete>" + b" " * (3 * MIB) + b"</Delete>"),
+        lambda t: t.post("delete=", b"<Delete>" + b" " * (8 * MIB) + b"</Delete>"),
         [MALFORMED_XML, (400, "EntityTooLarge"), (400, "MaxMessageLengthExceeded")],
     ),
     Row("entities that grow", lambda t: t.post("delete=", BOMB), [MALFORMED_XML]),

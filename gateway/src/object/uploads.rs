@@ -411,9 +411,8 @@ fn expected_size(headers: &HeaderMap) -> Result<Option<u64>, S3Error> {
 }
 
 fn read_parts(body: &[u8]) -> Result<XmlElement, S3Error> {
-    // Some clients use the name that the element's type has in AWS's API model.
     let elements_max = PARTS_MAX as usize * ELEMENTS_PER_ENTRY_MAX;
-    xml::read_with_alias(body, "CompleteMultipartUpload", "CompletedMultipartUpload", elements_max)
+    xml::read(body, "CompleteMultipartUpload", elements_max)
 }
 
 /// Returns the parts that the body lists. They must be in ascending order without duplicates.

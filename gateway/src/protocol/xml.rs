@@ -17,6 +17,7 @@
 use bytes::Bytes;
 use quick_xml::Reader;
 use quick_xml::events::Event;
+use wire::limits::{DELETE_KEYS_MAX, KEY_NAME_BYTES_MAX};
 use wire::om::UserInfo;
 
 use crate::protocol::error::S3Error;
@@ -29,9 +30,9 @@ pub(crate) const STS_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15
 pub(crate) const IAM_NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
 /// Maximum size of an XML body in bytes.
 pub(crate) const XML_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of a DeleteObjects body in bytes: 1,000 keys of 1,024 bytes, with percent encoding
-/// or entities.
-pub(crate) const DELETE_XML_BYTES_MAX: usize = 2 << 20;
+/// Maximum size of a DeleteObjects body in bytes. A character reference such as `&#x7F;` makes one
+/// byte of a key six. Each entry has another 2 KiB for its other elements and their indentation.
+pub(crate) const DELETE_XML_BYTES_MAX: usize = DELETE_KEYS_MAX * (6 * KEY_NAME_BYTES_MAX + 2048);
 /// Maximum number of elements in a settings document. The longest one in S3 has a hundred grants of
 /// five elements.
 pub(crate) const ELEMENTS_MAX: usize = 1000;
@@ -43,6 +44,13 @@ pub(crate) const ELEMENTS_PER_ENTRY_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 2048;
 /// Maximum depth of nested elements. S3's deepest body has six levels.
 const DEPTH_MAX: usize = 16;
+/// Root elements whose type has another name in AWS's API model. Some clients send that name.
+const TYPE_NAMES: [(&str, &str); 4] = [
+    ("CompleteMultipartUpload", "CompletedMultipartUpload"),
+    ("LegalHold", "ObjectLockLegalHold"),
+    ("LifecycleConfiguration", "BucketLifecycleConfiguration"),
+    ("Retention", "ObjectLockRetention"),
+];
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct XmlElement {
@@ -115,16 +123,6 @@ pub(crate) fn children<'a, const N: usize>(
 
 /// Parses a body of at most `elements_max` elements whose root element is called `root`.
 pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<XmlElement, S3Error> {
-    read_with_alias(body, root, root, elements_max)
-}
-
-/// Like [`read`], but the root element may also be called `alias`.
-pub(crate) fn read_with_alias(
-    body: &[u8],
-    root: &str,
-    alias: &str,
-    elements_max: usize,
-) -> Result<XmlElement, S3Error> {
     let text =
         std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml("the body is not UTF-8"))?;
     let text = text.trim_start_matches('\u{feff}');
@@ -135,7 +133,7 @@ pub(crate) fn read_with_alias(
         ))
     })?;
 
-    if element.name == root || element.name == alias {
+    if element.name == root || TYPE_NAMES.contains(&(root, element.name.as_str())) {
         Ok(element)
     } else {
         Err(S3Error::malformed_xml(format!("the root element must be {root}")))

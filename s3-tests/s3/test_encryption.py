@@ -474,6 +474,52 @@ def test_a_default_does_not_count_as_named(s3, bucket, write, algorithm):
     assert refusal(s3.upload_part, **named, PartNumber=1, Body=b"x")[0] == 403
 
 
+KEY_IDS = [
+    "arn:aws:kms:eu-west-1:123456789012:key/{}",
+    "arn:aws-cn:kms:cn-north-1:123456789012:alias/{}",
+    "arn:aws:kms:{}",
+    "alias/{}",
+]
+
+
+@pytest.mark.parametrize("write", WAYS_TO_PUT)
+@pytest.mark.parametrize("form", KEY_IDS)
+def test_a_key_is_found_by_its_arn_or_alias(s3, bucket, write, form):
+    def by(key):
+        return {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": form.format(key)}
+
+    for key in ("first", "aws/s3"):
+        write(s3, bucket, "k", b"secret", **by(key))
+        got = s3.get_object(Bucket=bucket, Key="k")
+        assert (got["SSEKMSKeyId"], got["Body"].read()) == (key, b"secret")
+    assert refusal(write, s3, bucket, "k", b"x", **by("absent")) == (400, "KMS.NotFoundException")
+
+
+def test_a_default_key_keeps_the_spelling_of_its_arn(s3, bucket):
+    default = {"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": KEY_IDS[0].format("second")}
+    rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": default}]}
+    s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rules)
+
+    assert s3.put_object(Bucket=bucket, Key="k", Body=b"x")["SSEKMSKeyId"] == "second"
+    (rule,) = s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]["Rules"]
+    assert rule["ApplyServerSideEncryptionByDefault"] == default
+
+
+@pytest.mark.parametrize(
+    "operator, form",
+    [("StringEquals", "{}"), ("StringEquals", KEY_IDS[0]), ("ArnLike", "arn:aws:kms:*:*:key/{}")],
+)
+def test_a_denial_of_a_key_holds_for_all_its_spellings(s3, bucket, operator, form):
+    condition = {operator: {"s3:x-amz-server-side-encryption-aws-kms-key-id": form.format("first")}}
+    denial = deny("s3:PutObject", s3_arn(f"{bucket}/*"), Principal="*", Condition=condition)
+    s3.put_bucket_policy(Bucket=bucket, Policy=document(denial))
+
+    put = dict(Bucket=bucket, Key="k", Body=b"x", ServerSideEncryption="aws:kms")
+    for spelling in ["{}", *KEY_IDS]:
+        assert refusal(s3.put_object, **put, SSEKMSKeyId=spelling.format("first"))[0] == 403
+        assert outcome(s3.put_object, **put, SSEKMSKeyId=spelling.format("second")) == OK
+
+
 def test_a_named_key_encrypts_only_in_the_buckets_of_its_account(server, root):
     owner = root.new_account()
     key, own, foreign = owner.name, owner.new_bucket(), root.new_bucket()

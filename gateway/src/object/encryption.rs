@@ -2,7 +2,9 @@
 //! stored one.
 
 use rpc::service::CallError;
-use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, DataKeyCustodian, Encryption, UploadInfo};
+use wire::om::{
+    CLUSTER_ENCRYPTION_KEY, DataKey, DataKeyCustodian, Encryption, UploadInfo, encryption_key_name,
+};
 use wire::status::Status;
 
 use crate::access::authentication::Caller;
@@ -146,7 +148,7 @@ pub(crate) async fn seal(
         }
         RequestedEncryption::Cluster => (CLUSTER_ENCRYPTION_KEY, None),
         RequestedEncryption::Named { key, .. } => {
-            (key.as_str(), Some(context.current_bucket().await?.info.owner.id.clone()))
+            (encryption_key_name(key), Some(context.current_bucket().await?.info.owner.id.clone()))
         }
     };
     let sealed = context.gateway.encryption_keys.seal(key, data_key, bucket_owner).await;

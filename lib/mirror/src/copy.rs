@@ -33,7 +33,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use s3_client::{Error, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
-use wire::om::{COPY_HEADER, REPLICA_HEADER, StorageClass};
+use wire::om::{COPY_HEADER, REPLICA_HEADER, StorageClass, encryption_key_name};
 
 use crate::Location;
 use crate::bandwidth::Transfer;
@@ -444,7 +444,7 @@ impl VersionCopier<'_> {
             headers.insert(ENCRYPTION, method.clone());
         }
         if let Some(key) = found.get(KMS_KEY) {
-            headers.insert(KMS_KEY, HeaderValue::from_str(key_name(key.to_str()?))?);
+            headers.insert(KMS_KEY, HeaderValue::from_str(encryption_key_name(key.to_str()?))?);
         }
         if let Some(value) = found.get(BUCKET_KEY).filter(|_| self.is_to_ferrozone) {
             headers.insert(BUCKET_KEY, value.clone());
@@ -544,13 +544,6 @@ pub fn is_kept(name: &HeaderName) -> bool {
     SYSTEM_METADATA.contains(name) || (name.as_str().starts_with(METADATA) && name != REPLICA_OF)
 }
 
-/// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS
-/// `arn:aws:kms:REGION:ACCOUNT:key/NAME`.
-pub fn key_name(id: &str) -> &str {
-    let Some(rest) = id.strip_prefix("arn:aws:kms:") else { return id };
-    rest.split_once(":key/").map_or(rest, |(_, name)| name)
-}
-
 /// Returns whether the ETag depends on a key, and so says nothing about the content.
 fn is_encrypted(headers: &HeaderMap) -> bool {
     let is_kms = |value: &HeaderValue| value.as_bytes().starts_with(b"aws:kms");
@@ -585,15 +578,6 @@ mod tests {
         assert_eq!(yielded(&["ab", "cd", ""]), ("abcd".to_owned(), true));
         for chunks in [&["ab", "cd", "!"][..], &["ab", "cd", "e"], &["ab", "cde"], &["ab"]] {
             assert_eq!(yielded(chunks), ("ab".to_owned(), false), "{chunks:?}");
-        }
-    }
-
-    #[test]
-    fn a_key_has_the_same_name_on_every_server() {
-        for id in
-            ["reports", "arn:aws:kms:reports", "arn:aws:kms:eu-west-1:123456789012:key/reports"]
-        {
-            assert_eq!(key_name(id), "reports");
         }
     }
 }

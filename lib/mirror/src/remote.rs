@@ -8,8 +8,8 @@ use anyhow::Context;
 use http::HeaderMap;
 use quick_xml::escape::escape;
 use s3_client::{Element, Error, S3Client, VersionEntry};
+use wire::om::encryption_key_name;
 
-use crate::copy::key_name;
 use crate::source::Source;
 
 /// A bucket on one of the two servers, or in any other [`Source`].
@@ -62,7 +62,7 @@ impl<S: Source + ?Sized> RemoteBucket<'_, S> {
         let field = |Element { name, text, .. }: &Element| {
             format!(
                 "<{name}>{}</{name}>",
-                key_name(text).replace('&', "&amp;").replace('<', "&lt;")
+                encryption_key_name(text).replace('&', "&amp;").replace('<', "&lt;")
             )
         };
         let fields: String = default.children.iter().map(field).collect();

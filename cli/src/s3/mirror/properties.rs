@@ -8,10 +8,11 @@ use anyhow::Context;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
 use s3_client::VersionEntry;
+use wire::om::encryption_key_name;
 
 use super::bucket::BucketMirror;
 use super::options::Property;
-use mirror::copy::{ENCRYPTION, KMS_KEY, STORAGE_CLASS, WOULD_BE_LOCKED, is_kept, key_name};
+use mirror::copy::{ENCRYPTION, KMS_KEY, STORAGE_CLASS, WOULD_BE_LOCKED, is_kept};
 use mirror::lock::VersionLock;
 use mirror::origin::{ORIGIN, TargetVersion};
 
@@ -42,7 +43,7 @@ impl BucketMirror<'_> {
             if self.may_have_locks {
                 differences.extend(self.update_lock(version, copy, self.may_delete.get()).await?);
             }
-        } else if let Some(key) = text(&headers, KMS_KEY).map(key_name)
+        } else if let Some(key) = text(&headers, KMS_KEY).map(encryption_key_name)
             && self.run.provided_key.borrow().as_deref() != Some(key)
         {
             self.report.note_once(format!(
@@ -144,10 +145,9 @@ fn storage_class(headers: &HeaderMap) -> Option<&str> {
 /// Returns the encryption of the source if the copy has none, or not the same named key.
 fn missing_encryption(source: &HeaderMap, copy: &HeaderMap) -> Option<String> {
     let method = text(source, ENCRYPTION)?;
-    match text(source, KMS_KEY).map(key_name) {
-        Some(key) => {
-            (text(copy, KMS_KEY).map(key_name) != Some(key)).then(|| format!("{method}, key {key}"))
-        }
+    match text(source, KMS_KEY).map(encryption_key_name) {
+        Some(key) => (text(copy, KMS_KEY).map(encryption_key_name) != Some(key))
+            .then(|| format!("{method}, key {key}")),
         None => (!copy.contains_key(ENCRYPTION)).then(|| method.to_owned()),
     }
 }

@@ -5,7 +5,7 @@
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use md5::{Digest, Md5};
-use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyCustodian, Encryption};
+use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyCustodian, Encryption, encryption_key_name};
 
 use crate::protocol::error::S3Error;
 use crate::protocol::response::set;
@@ -146,7 +146,7 @@ pub(crate) enum RequestedEncryption {
     Customer(CustomerKey),
     /// By the cluster.
     Cluster,
-    /// By an encryption key with this name.
+    /// By the encryption key with this name or ARN. A bucket's configuration keeps the spelling.
     Named { key: String, has_bucket_key: bool },
 }
 
@@ -192,7 +192,8 @@ impl RequestedEncryption {
             Self::Customer(_) => DataKeyCustodian::Customer,
             Self::Cluster => DataKeyCustodian::Cluster,
             Self::Named { key, has_bucket_key } => {
-                DataKeyCustodian::Named { key: key.clone(), has_bucket_key: *has_bucket_key }
+                let key = encryption_key_name(key).to_owned();
+                DataKeyCustodian::Named { key, has_bucket_key: *has_bucket_key }
             }
         }
     }

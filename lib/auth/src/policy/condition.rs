@@ -129,6 +129,12 @@ impl Condition {
             ));
         }
 
+        let kind = match kind {
+            ConditionOperator::Arn if key.reduces_arns() => {
+                ConditionOperator::Text(MatchStyle::Wildcards)
+            }
+            kind => kind,
+        };
         let wanted: Vec<String> = wanted.iter().map(|text| key.canonical(text)).collect();
         let test = Comparison::parse(kind, &wanted, has_variables).ok_or_else(|| match kind {
             ConditionOperator::Address => PolicyError::new("Invalid IP address in Conditions"),

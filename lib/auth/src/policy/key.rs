@@ -470,10 +470,16 @@ impl ConditionKey {
         )
     }
 
+    /// Returns whether [`Self::canonical`] turns the ARNs of a policy into plain names.
+    pub(super) fn reduces_arns(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::EncryptionKey)
+    }
+
     /// Returns a value of a policy in the one spelling that the key's values have in requests.
     pub(super) fn canonical(&self, wanted: &str) -> String {
         match self.attribute {
             RequestAttribute::IfMatch => wanted.replace('"', ""),
+            RequestAttribute::EncryptionKey => wire::om::encryption_key_name(wanted).to_owned(),
             RequestAttribute::Grant(_) => {
                 let bare = wanted.replace(['"', ' '], "");
                 let grantee = |text: &str| match text.split_once('=') {

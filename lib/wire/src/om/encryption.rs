@@ -17,6 +17,21 @@ use crate::clock::UnixMs;
 /// choose have no slash, so they cannot collide with it.
 pub const CLUSTER_ENCRYPTION_KEY: &str = "aws/s3";
 
+/// Returns the name of the encryption key that a client's key id means. Besides the name itself,
+/// that can be `alias/NAME`, AWS's `arn:aws:kms:REGION:ACCOUNT:key/NAME` or `...:alias/NAME`, or
+/// MinIO's `arn:aws:kms:NAME`. Names are unique in a store, so region and account are ignored.
+pub fn encryption_key_name(id: &str) -> &str {
+    let mut parts = id.splitn(6, ':');
+    let resource = match std::array::from_fn(|_| parts.next()) {
+        [Some("arn"), _, Some("kms"), Some(name), None, None] => name,
+        [Some("arn"), _, Some("kms"), _, _, Some(resource)] => {
+            resource.strip_prefix("key/").unwrap_or(resource)
+        }
+        _ => id,
+    };
+    resource.strip_prefix("alias/").unwrap_or(resource)
+}
+
 /// The AES-256 key that encrypts an object's data.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -1,5 +1,5 @@
-//! The checks of the sources that run no server: format, lints, rustdoc, licences, and that the
-//! console's page is built from its sources. Each returns whether it passed.
+//! The checks of the sources that run no server: format, lints, types, rustdoc, licences, and that
+//! the console's page is built from its sources. Each returns whether it passed.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,6 +13,8 @@ use crate::{tidy, tools};
 
 /// The formatter and linter of Python. It is pinned because versions format differently.
 const RUFF: &str = "ruff==0.17.8";
+/// The type checker of Python. mypy.ini says which files it checks.
+const MYPY: &str = "mypy==2.5.0";
 /// The Macs for which the code must compile.
 const MACOS: &str = "aarch64-apple-darwin";
 
@@ -55,6 +57,13 @@ pub(crate) fn ruff(workspace: &Workspace) -> Result<bool> {
     Ok(ruff(&["check"])? && is_formatted)
 }
 
+/// Checks the types of Python source.
+pub(crate) fn mypy(workspace: &Workspace) -> Result<bool> {
+    let mut command = Venv::ready(workspace, &[], &[MYPY])?.command();
+    command.args(["-m", "mypy", "--cache-dir"]).arg(workspace.target("mypy"));
+    process::succeeds(command.current_dir(workspace.root()))
+}
+
 /// Checks licences, bans and sources against deny.toml. Advisories appear without any change here,
 /// so a scheduled workflow checks those.
 pub(crate) fn dependencies_are_allowed(workspace: &Workspace) -> Result<bool> {
@@ -90,24 +99,31 @@ pub(crate) fn workflows(workspace: &Workspace) -> Result<bool> {
     process::succeeds(&mut tools::tool(workspace, "actionlint")?)
 }
 
-/// Checks the format of the console's page, builds it again and compares it with the committed one.
-pub(crate) fn console_is_built(workspace: &Workspace) -> Result<bool> {
-    let web = workspace.path("admin/console/web");
-    let npm = |arguments: &[&str]| {
-        let mut npm = Command::new("npm");
-        npm.args(arguments).current_dir(&web);
-        npm
-    };
-    npm(&["--version"])
-        .output()
-        .context("npm is not installed; it comes from the system's package npm")?;
+/// Returns an `npm` command that runs in the folder of the console's page.
+fn npm(workspace: &Workspace, words: &str) -> Command {
+    let mut command = Command::new("npm");
+    command.args(words.split(' ')).current_dir(workspace.path("admin/console/web"));
+    command
+}
 
+fn install_npm_packages(workspace: &Workspace) -> Result<()> {
+    process::run(&mut npm(workspace, "ci --no-audit --no-fund"))
+        .context("install the console's packages (this needs Node.js and its package index)")
+}
+
+/// Checks the types of the console's page, also against the admin API.
+pub(crate) fn tsc(workspace: &Workspace) -> Result<bool> {
+    install_npm_packages(workspace)?;
+    process::succeeds(&mut npm(workspace, "run types"))
+}
+
+/// Checks the format and the types of the console's page, builds it again and compares it with the
+/// committed one.
+pub(crate) fn console_is_built(workspace: &Workspace) -> Result<bool> {
+    install_npm_packages(workspace)?;
     let fresh = workspace.target("console");
-    let mut build = npm(&["run", "build", "--", "--emptyOutDir", "--outDir"]);
-    build.arg(&fresh);
-    if !process::succeeds(&mut npm(&["ci", "--no-audit", "--no-fund"]))?
-        || !process::succeeds(&mut npm(&["run", "check"]))?
-        || !process::succeeds(&mut build)?
+    if !process::succeeds(&mut npm(workspace, "run check"))?
+        || !process::succeeds(npm(workspace, "run build -- --emptyOutDir --outDir").arg(&fresh))?
     {
         return Ok(false);
     }

@@ -13,6 +13,7 @@ mod compose;
 mod fuzz;
 mod operations;
 mod package;
+mod passes;
 mod release;
 mod report;
 mod runner;
@@ -31,6 +32,7 @@ use clap::{Args, Parser, Subcommand};
 use xtask::process;
 use xtask::workspace::{Profile, Workspace};
 
+use crate::passes::Passes;
 use crate::runner::{Runner, ServerKind};
 use crate::stages::{Level, STAGES, Stage, Work};
 
@@ -86,6 +88,9 @@ pub(crate) struct CiArguments {
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = stage_names())]
     #[arg(conflicts_with_all = ["full", "release"])]
     stage: Vec<String>,
+    /// Also repeat the stages that have already passed on this tree.
+    #[arg(long)]
+    again: bool,
     /// Leave this stage out. May be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = stage_names())]
     skip: Vec<String>,
@@ -208,6 +213,8 @@ fn run(command: Command) -> Result<bool> {
 fn test(workspace: &Workspace, arguments: &TestArguments) -> bool {
     let mut runner = Runner::new(workspace);
     runner.profile = arguments.release.then_some(Profile::Release);
+    runner.has_test_build = !arguments.python_only && arguments.over.is_none();
+    runner.passes = (!arguments.release).then(|| Passes::open(workspace, false)).flatten();
     let is_selected = arguments.over.is_some() || !arguments.pytest.is_empty();
 
     for stage in STAGES.iter().filter(|stage| stage.levels.contains(&Level::Test)) {
@@ -236,13 +243,24 @@ fn ci(workspace: &Workspace, arguments: &CiArguments) -> bool {
 
     let mut runner = Runner::new(workspace);
     if let Some(seconds) = arguments.setup_seconds {
-        runner.report.record("system packages and first build", Duration::from_secs(seconds));
+        runner.report.record("before `cargo xtask ci`", Duration::from_secs(seconds));
     }
     runner.has_long_runs = arguments.release;
+    runner.has_test_build = arguments.stage.is_empty();
+    runner.passes = Passes::open(workspace, arguments.release);
+
+    let resumed = runner.passes.as_ref().filter(|_| arguments.stage.is_empty() && !arguments.again);
+    let mut due = Vec::new();
+    for stage in stages {
+        match resumed.and_then(|passes| passes.counts_of(stage.name)) {
+            Some(counts) => runner.report.record_earlier(stage.name, counts),
+            None => due.push(stage),
+        }
+    }
     if arguments.full || arguments.release {
-        runner.run_in_lanes(&Vec::from_iter(stages));
+        runner.run_in_lanes(&due);
     } else {
-        stages.for_each(|stage| runner.run(stage));
+        due.iter().for_each(|stage| runner.run(stage));
     }
 
     println!("{}", runner.report);

@@ -7,6 +7,8 @@ use anyhow::Result;
 use parking_lot::Mutex;
 use xtask::counts::Counts;
 
+use crate::stages::STAGE_DURATION_MAX;
+
 /// The stages that have run. `Display` gives a table of them, and then the line
 /// `N passed, N failed`.
 #[derive(Debug)]
@@ -37,12 +39,12 @@ struct Row {
 
 impl Report {
     /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no
-    /// test.
-    pub(crate) fn test(&self, name: &str, run: impl FnOnce() -> Result<Counts>) {
+    /// test. Returns its counts.
+    pub(crate) fn test(&self, name: &str, run: impl FnOnce() -> Result<Counts>) -> Counts {
         let or_broken = |&counts: &Counts| {
             if counts == Counts::default() { Counts::BROKEN_STEP } else { counts }
         };
-        self.run(name, run, or_broken);
+        self.run(name, run, or_broken).as_ref().map_or(Counts::BROKEN_STEP, or_broken)
     }
 
     /// Runs a stage that makes something for later stages. Returns `None` if it failed.
@@ -54,6 +56,12 @@ impl Report {
     pub(crate) fn record(&mut self, name: &str, took: Duration) {
         self.before += took;
         self.done.lock().push(Row { name: name.to_owned(), took, counts: Counts::default() });
+    }
+
+    /// Records a stage that an earlier run has passed.
+    pub(crate) fn record_earlier(&self, name: &str, counts: Counts) {
+        let name = format!("{name}, passed earlier on this tree");
+        self.done.lock().push(Row { name, took: Duration::ZERO, counts });
     }
 
     /// Returns the sum of all stages' counts.
@@ -98,6 +106,17 @@ impl fmt::Display for Report {
         let (counts, done) = (self.counts(), self.done.lock());
         for stage in done.iter().chain([&total]) {
             writeln!(out, "{stage}")?;
+        }
+
+        let is_long =
+            |stage: &&Row| stage.took > STAGE_DURATION_MAX && stage.counts != Counts::default();
+        for stage in done.iter().filter(is_long) {
+            writeln!(
+                out,
+                "{} took over {} minutes.",
+                stage.name,
+                STAGE_DURATION_MAX.as_secs() / 60
+            )?;
         }
 
         let failed = done.iter().filter(|stage| stage.counts.failed > 0);

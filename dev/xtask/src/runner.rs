@@ -22,6 +22,7 @@ use xtask::venv::Venv;
 use xtask::workspace::{Profile, Workspace};
 
 use crate::package::{Processor, portable};
+use crate::passes::Passes;
 use crate::report::Report;
 use crate::stages::{self, Level, Stage, Variant, Work};
 use crate::{OperationsArguments, compose, operations, rust_tests};
@@ -46,6 +47,10 @@ pub(crate) struct Runner<'a> {
     pub(crate) profile: Option<Profile>,
     /// Whether tests that have a short and a long version run the long one.
     pub(crate) has_long_runs: bool,
+    /// Whether the server of the dev profile comes from the build of the Rust tests.
+    pub(crate) has_test_build: bool,
+    /// Where stages that pass are recorded.
+    pub(crate) passes: Option<Passes>,
     /// The path of the server that each build has made, or `None` if the build failed.
     builds: Mutex<BTreeMap<Build, Arc<OnceLock<Option<PathBuf>>>>>,
 }
@@ -53,7 +58,15 @@ pub(crate) struct Runner<'a> {
 impl<'a> Runner<'a> {
     pub(crate) fn new(workspace: &'a Workspace) -> Self {
         let (report, builds) = Default::default();
-        Self { workspace, report, profile: None, has_long_runs: false, builds }
+        Self {
+            workspace,
+            report,
+            profile: None,
+            has_long_runs: false,
+            has_test_build: false,
+            passes: None,
+            builds,
+        }
     }
 
     /// Runs the stages in two concurrent lanes. Each lane keeps their order.
@@ -75,26 +88,30 @@ impl<'a> Runner<'a> {
 
     /// Runs a stage and adds it to the report.
     pub(crate) fn run(&self, stage: &Stage) {
+        // A stage that fails now must not count as passed because it once did.
+        self.passes.iter().for_each(|passes| passes.forget(stage.name));
+
         let (workspace, name, level) = (self.workspace, stage.name, *stage.levels.start());
         let is_full = level >= Level::Full;
         let profile = if is_full { Profile::Sim } else { Profile::Dev };
         let server_profile = self.profile.unwrap_or(profile);
 
         let server = match stage.work {
-            Work::Build(build) => return drop(self.build(build)),
+            Work::Build(build) => {
+                if self.build(build).is_some() {
+                    self.record_pass(name, Counts::default());
+                }
+                return;
+            }
             Work::Check(_) | Work::Soak => Some(PathBuf::new()),
             Work::RustTests => self.build(Build::Tests),
             Work::Simulator(_) if !is_full => self.build(Build::Tests),
             Work::Simulator(_) => self.build(Build::Server(profile)),
             Work::DefaultBuild => self.build(Build::Server(Profile::Release)),
-            _ if server_profile == Profile::Dev
-                && self.builds.lock().contains_key(&Build::Tests) =>
-            {
-                self.build(Build::Tests)
-            }
+            _ if server_profile == Profile::Dev && self.has_test_build => self.build(Build::Tests),
             _ => self.build(Build::Server(server_profile)),
         };
-        self.report.test(name, || {
+        let counts = self.report.test(name, || {
             let server = server.context("its build has failed")?;
             let pytest = |kind| self.pytest(&server, server_profile, kind, level, stage.workers);
             let has_passed = match stage.work {
@@ -145,6 +162,15 @@ impl<'a> Runner<'a> {
             };
             Ok(Counts::of_one(has_passed))
         });
+        if counts.all_passed() {
+            self.record_pass(name, counts);
+        }
+    }
+
+    fn record_pass(&self, name: &str, counts: Counts) {
+        if let Some(Err(error)) = self.passes.as_ref().map(|passes| passes.record(name, counts)) {
+            eprintln!("warning: the next run will repeat {name}: {error:#}");
+        }
     }
 
     /// Runs the tests of s3-tests/ that these arguments of pytest select.

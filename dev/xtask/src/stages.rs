@@ -4,11 +4,15 @@
 //! Tests of real processes mostly wait for timers and disks. So from `--full` on, the stages that
 //! only need the CPU run beside them in a second lane, at the lowest priority.
 //!
+//! An interrupted run loses the stages in progress (`passes`), so a stage of `--full` should take
+//! at most [`STAGE_DURATION_MAX`] on two cores. The report marks those that need to be split.
+//!
 //! Invariant: each file of s3-tests/ runs against one server in exactly one stage.
 //!
 //! Not here: running them (`runner`).
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use anyhow::Result;
 use xtask::workspace::{Profile, Workspace};
@@ -19,6 +23,9 @@ use crate::runner::{Build, ServerKind};
 
 /// Number of tests that pytest usually runs at once. Each worker has its own server.
 pub(crate) const WORKERS: usize = 2;
+
+/// How long a stage of `--full` should take at most, without its builds.
+pub(crate) const STAGE_DURATION_MAX: Duration = Duration::from_mins(15);
 
 /// How much a run covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,17 +120,9 @@ const fn release(name: &'static str, work: Work) -> Stage {
 
 /// The seeds are fixed, so that a failure comes from the change.
 const QUICK_SEEDS: &[&str] = &["--seeds 1..9 --seconds 30"];
-const FULL_SEEDS: &[&str] = &[
-    "--seeds 1..11",
-    "--seeds 1..5 --coding",
-    "--seeds 101..105 --om-groups",
-    // Two runs of a seed must give the same result.
-    "--seeds 201..203 --twice",
-    // These differ in every run. The simulator prints them.
-    "--fresh 10",
-    // Only the scenarios that try every combination of disks have more cases.
-    "--scenarios --cases 15",
-];
+const FULL_SEEDS: &[&str] = &["--seeds 1..11", "--seeds 1..5 --coding"];
+/// Two runs of a seed must give the same result.
+const MORE_SEEDS: &[&str] = &["--seeds 101..105 --om-groups", "--seeds 201..203 --twice"];
 const RELEASE_SEEDS: &[&str] = &[
     "--seeds 11..41",
     "--seeds 5..11 --coding",
@@ -144,10 +143,47 @@ const OF_OTHER_SYSTEMS: &[&str] =
 const BROWSER_SMOKE_TEST: &[&str] =
     &["console/test_console.py::test_a_picture_is_uploaded_previewed_and_downloaded"];
 
+const MIRROR_TESTS: &[&str] =
+    &["cli/test_minio_import.py", "cli/test_mirror.py", "cli/test_mirror_iam.py"];
+const UPGRADE_TESTS: &[&str] = &["faults/test_baseline_stores.py", "faults/test_upgrade.py"];
+const RECOVERY_TESTS: &[&str] =
+    &["faults/test_rebuild.py", "faults/test_recovery.py", "faults/test_restore.py"];
+const OM_GROUP_TESTS: &[&str] = &[
+    "faults/test_om_group_recovery.py",
+    "faults/test_om_group_voters.py",
+    "faults/test_om_groups.py",
+];
+const REPAIR_TESTS: &[&str] = &[
+    "faults/test_damage.py",
+    "faults/test_damaged_log.py",
+    "faults/test_damaged_pages.py",
+    "faults/test_repair.py",
+    "faults/test_rewrite.py",
+    "faults/test_scrub.py",
+];
+const NODE_TESTS: &[&str] = &[
+    "faults/test_growth.py",
+    "faults/test_key_rotation.py",
+    "faults/test_maintenance.py",
+    "faults/test_node_failures.py",
+    "faults/test_readiness.py",
+];
+const OVERLOAD_TESTS: &[&str] = &[
+    "faults/test_flood.py",
+    "faults/test_hostile_tenants.py",
+    "faults/test_iam_costs.py",
+    "faults/test_large_stores.py",
+    "faults/test_shared_resources.py",
+    "faults/test_upload_memory.py",
+];
+
 /// All stages.
 pub(crate) const STAGES: &[Stage] = &[
     stage("format", Quick..=Release, Work::Check(checks::format)),
     stage("ruff", Quick..=Release, Work::Check(checks::ruff)),
+    stage("mypy", Quick..=Release, Work::Check(checks::mypy)),
+    // From `--full` on, `console-page` checks the types.
+    stage("tsc", Quick..=Quick, Work::Check(checks::tsc)),
     stage("tidy", Quick..=Release, Work::Check(checks::tidy)),
     stage("clippy", Quick..=Release, Work::Check(checks::clippy)),
     full("rustdoc", Work::Check(checks::rustdoc)),
@@ -163,6 +199,11 @@ pub(crate) const STAGES: &[Stage] = &[
     stage("rust-quick", Test..=Quick, Work::RustTests),
     stage("simulator-quick", Test..=Quick, Work::Simulator(QUICK_SEEDS)),
     full("simulator", Work::Simulator(FULL_SEEDS)),
+    full("simulator-more", Work::Simulator(MORE_SEEDS)),
+    // These differ in every run. The simulator prints them.
+    full("fresh-seeds", Work::Simulator(&["--fresh 10"])),
+    // Only the scenarios that try every combination of disks have more cases.
+    full("scenarios", Work::Simulator(&["--scenarios --cases 15"])),
     release("simulator-long", Work::Simulator(RELEASE_SEEDS)),
     // A simulator that finds nothing proves nothing, so it must catch each planted bug.
     full("planted-bugs", Work::Simulator(&["--planted"])),
@@ -171,11 +212,18 @@ pub(crate) const STAGES: &[Stage] = &[
     stage("console-quick", Quick..=Quick, Work::Pytest(ServerKind::Inprocess, BROWSER_SMOKE_TEST)),
     full("rust", Work::RustTests),
     full("deploy", Work::Files(&["deploy"])),
+    full("mirror", Work::Files(MIRROR_TESTS)).mostly_waiting(),
     full("cli", Work::Files(&["cli"])).mostly_waiting(),
     full("erasure-coding", Work::Files(&["faults/test_erasure_coding.py"])).mostly_waiting(),
     // These depend on the rates of emulated disks, so few of them run at once.
     full("slow-disks", Work::Files(&["faults/test_slow_disks.py"])),
     full("disks", Work::Files(&["faults/test_disk_set.py"])).mostly_waiting(),
+    full("upgrades", Work::Files(UPGRADE_TESTS)).mostly_waiting(),
+    full("recovery", Work::Files(RECOVERY_TESTS)).mostly_waiting(),
+    full("om-groups", Work::Files(OM_GROUP_TESTS)).mostly_waiting(),
+    full("repair", Work::Files(REPAIR_TESTS)).mostly_waiting(),
+    full("nodes", Work::Files(NODE_TESTS)).mostly_waiting(),
+    full("overload", Work::Files(OVERLOAD_TESTS)).mostly_waiting(),
     full("faults", Work::Files(&["faults"])).mostly_waiting(),
     full("console", Work::Files(&["console"])),
     // The quick run covers most of these, so they rarely fail here.

@@ -103,6 +103,13 @@ def test_an_old_directory_is_backed_up_and_upgraded_at_the_start(make_server):
     assert [key["Key"] for key in keys] == ["copy", "parts", "secret"]
 
 
+def test_a_store_of_level_6_is_backed_up_before_it_is_upgraded(make_server):
+    server = old_server(make_server, "0.5.0-directory-killed").start()
+    assert levels(server) == {NEWEST_LEVEL} and not is_finalization_advised(server)
+    backups = sorted(server.data.glob("before-upgrade/*"))
+    assert [path.name.rpartition("-")[2] for path in backups] == ["om.backup", "scm.backup"]
+
+
 @pytest.mark.parametrize("new_disks", [0, 2])
 def test_a_directory_from_before_the_baseline_is_refused(make_server, new_disks):
     server = old_server(make_server, "too-old")

@@ -68,7 +68,7 @@ impl TemporaryStore {
         }
 
         // A test may never read the log. Then a full pipe would block the server.
-        let log = "warn".to_owned();
+        let log = "warn,audit=off".to_owned();
         Ok(Config { is_temporary: true, log, ..config })
     }
 }

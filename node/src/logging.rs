@@ -18,8 +18,9 @@ use wire::monitoring::diagnostics::LogEntry;
 
 /// Directives that apply unless the user's filter names the same target. rustls warns about every
 /// client that addresses the server by IP, which is harmless. The brokers' clients log each failed
-/// attempt, which status already reports.
-const DEFAULT_DIRECTIVES: [&str; 3] = ["rustls=error", "async_nats=off", "rskafka=off"];
+/// attempt, which status already reports. The audit trail does not depend on the general level.
+const DEFAULT_DIRECTIVES: [&str; 4] =
+    ["audit=info", "rustls=error", "async_nats=off", "rskafka=off"];
 
 /// Number of warnings and errors that are kept in memory.
 const RECENT_MAX: usize = 200;
@@ -60,14 +61,16 @@ impl<S: Subscriber> Layer<S> for KeepRecent {
 }
 
 /// Installs the global logger. `filter` is a list such as `info,gateway=debug`. While `is_quiet` is
-/// set, only warnings and errors are written.
+/// set, only warnings, errors and the audit trail are written.
 ///
 /// # Errors
 /// If the filter is malformed.
 pub fn start_logging(filter: &str, is_quiet: &'static AtomicBool) -> anyhow::Result<()> {
     let output = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr.with_filter(|event| {
-            *event.level() <= Level::WARN || !is_quiet.load(Ordering::Relaxed)
+            *event.level() <= Level::WARN
+                || event.target() == wire::AUDIT_TARGET
+                || !is_quiet.load(Ordering::Relaxed)
         }))
         .with_ansi(std::io::stderr().is_terminal())
         // If the log cannot be written, this option would report that to the same place, and panic.
@@ -110,6 +113,8 @@ mod tests {
         assert!(filter.would_enable("gateway::object", &Level::DEBUG));
         assert!(filter.would_enable("rskafka", &Level::WARN));
         assert!(!filter.would_enable("rustls", &Level::WARN));
+        assert!(parse_filter("off").unwrap().would_enable(wire::AUDIT_TARGET, &Level::INFO));
+        assert!(!parse_filter("audit=off").unwrap().would_enable(wire::AUDIT_TARGET, &Level::INFO));
         assert!(parse_filter("gateway=loud").is_err());
         assert!(parse_filter("gateway[request]=debug").is_err());
     }

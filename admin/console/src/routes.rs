@@ -256,7 +256,10 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> HandlerRe
         });
     };
 
-    tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
+    tracing::info!(
+        target: wire::AUDIT_TARGET,
+        access_key = keys.access_key(), %peer, "signed in to the console"
+    );
     let mut user = SignedIn::by_keys(keys, payer);
     if let Some(SignerName(name)) = response.extensions().get() {
         user.name.clone_from(name);

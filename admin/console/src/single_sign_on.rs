@@ -74,12 +74,18 @@ pub(crate) async fn finish(console: &Console, peer: IpAddr, request: Request) ->
         let Some(keys) = assume_role(console, request, peer).await? else { continue };
 
         let (subject, access_key) = (&identity.subject, keys.access_key());
-        tracing::info!(subject, role, access_key, %peer, "signed in to the console");
+        tracing::info!(
+            target: wire::AUDIT_TARGET,
+            subject, role, access_key, %peer, "signed in to the console"
+        );
         let user = SignedIn::by_issuer(keys, role, &identity, settings.duration);
         return Ok(begin_session(console, &head.headers, user));
     }
 
-    tracing::info!(subject = identity.subject, %peer, "no console role trusts this identity");
+    tracing::info!(
+        target: wire::AUDIT_TARGET,
+        subject = identity.subject, %peer, "no console role trusts this identity"
+    );
     Err(ConsoleError::NoRole(identity.subject))
 }
 

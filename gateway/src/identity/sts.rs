@@ -126,7 +126,10 @@ pub(super) async fn issue(
     let access_key = &credentials.access_key;
     let address = call.context.connection.address.map(tracing::field::display);
     let expires = iso_date(credentials.expires_ms);
-    tracing::info!(by, session, access_key, expires, address, "issued temporary credentials");
+    tracing::info!(
+        target: wire::AUDIT_TARGET,
+        by, session, access_key, expires, address, "issued temporary credentials"
+    );
     call.log_resource(session);
     call.log_details(format!("issue key {access_key} for {session} to {by}"));
     Ok(credentials)

@@ -325,6 +325,7 @@ async fn delete_permitted(
         for (((key, _), version), outcome) in objects.iter().zip(&outcomes) {
             if version.is_some() && outcome.is_ok() {
                 tracing::info!(
+                    target: wire::AUDIT_TARGET,
                     by = context.caller.identity().map(|user| user.actor()),
                     bucket = bucket.info.name.as_str(),
                     key = key.as_str(),

@@ -52,6 +52,7 @@ pub(super) fn record(request: &CompletedRequest) {
 
     let summary = &request.summary;
     tracing::info!(
+        target: wire::AUDIT_TARGET,
         by = user.map_or_else(|| "an anonymous client".to_owned(), |user| user.actor()),
         operation = summary.operation,
         bucket = summary.bucket,

@@ -27,6 +27,9 @@ pub mod world;
 /// The value of `x-amz-id-2` in every response and event of Ferrozone.
 pub const HOST_ID: &str = "ZmVycm96b25l";
 
+/// The log target of the audit trail. Its events are written whatever the log level is.
+pub const AUDIT_TARGET: &str = "audit";
+
 /// The `User-Agent` of our own S3 client. Its requests get AWS semantics even in the MinIO drop-in
 /// mode.
 pub const USER_AGENT: &str = "ferrozone";

@@ -248,7 +248,10 @@ impl Drop for ChangeLog {
     fn drop(&mut self) {
         let Some(message) = self.message else { return };
         for (subject, edits) in &self.changes {
-            tracing::info!(by = self.actor, of = subject, edits = edits.join(", "), "{message}");
+            tracing::info!(
+                target: wire::AUDIT_TARGET,
+                by = self.actor, of = subject, edits = edits.join(", "), "{message}"
+            );
         }
     }
 }

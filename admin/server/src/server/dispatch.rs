@@ -23,24 +23,19 @@ use http::Method;
 use http::request::Parts;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use rpc::http::ClientOrigin;
-use serde_json::Value;
 use wire::clock;
 
 use crate::context::AdminContext;
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
 use crate::security::caller::{ACTOR, AdminCaller, KEY_ENDPOINTS, VERIFIED_UNDER};
+use crate::server::audit::subject_of;
 use crate::server::operation::Operation;
 
 /// Maximum size of a call's body in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a call's body may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The texts of a call that the log shows. Others, such as URLs, can hold secrets.
-const NAME_FIELDS: [&str; 9] =
-    ["access_key", "account", "action", "bucket", "key", "name", "owner", "user", "volume"];
-/// Maximum number of characters with which the log says what a call is about.
-const SUBJECT_CHARS_MAX: usize = 1024;
 
 /// The extension of a request that came over TLS. Policies can refer to that.
 #[derive(Debug, Clone, Copy)]
@@ -87,7 +82,10 @@ async fn serve(
     if is_logged {
         let (method, path, of) = (&head.method, head.uri.path(), subject_of(&fields));
         let address = address_of(&head).map(tracing::field::display);
-        tracing::info!(%method, path, by, operation, of, address, "an admin request");
+        tracing::info!(
+            target: wire::AUDIT_TARGET,
+            %method, path, by, operation, of, address, "an admin request"
+        );
     }
 
     let response = (route.handler)(context, fields);
@@ -95,7 +93,10 @@ async fn serve(
     ACTOR.scope(by.clone(), VERIFIED_UNDER.scope(oldest_key, response)).await.inspect_err(|error| {
         // The message could quote the body.
         if is_logged {
-            tracing::info!(by, operation, error = error.code(), "an admin request failed");
+            tracing::info!(
+                target: wire::AUDIT_TARGET,
+                by, operation, error = error.code(), "an admin request failed"
+            );
         }
     })
 }
@@ -107,18 +108,6 @@ fn is_logged(head: &Parts, operation: &str) -> bool {
 
 fn address_of(head: &Parts) -> Option<IpAddr> {
     head.extensions.get::<ClientOrigin>().and_then(|origin| origin.address)
-}
-
-/// Summarizes a call for the log: its numeric and boolean fields, and its [`NAME_FIELDS`].
-fn subject_of(fields: &Value) -> String {
-    let shown = fields.as_object().into_iter().flatten().filter_map(|(name, value)| match value {
-        Value::Bool(_) | Value::Number(_) => Some(format!("{name}={value}")),
-        Value::String(text) if NAME_FIELDS.contains(&name.as_str()) => {
-            Some(format!("{name}={text}"))
-        }
-        _ => None,
-    });
-    shown.collect::<Vec<_>>().join(" ").chars().take(SUBJECT_CHARS_MAX).collect()
 }
 
 async fn no_route(State(context): State<Arc<AdminContext>>, request: Request) -> ApiResult<()> {
@@ -150,7 +139,10 @@ async fn authenticate(
             if is_logged(&head, endpoint) {
                 let (by, address) =
                     (caller.name(), conditions.address.map(tracing::field::display));
-                tracing::info!(by, operation = endpoint, address, "denied an admin request");
+                tracing::info!(
+                    target: wire::AUDIT_TARGET,
+                    by, operation = endpoint, address, "denied an admin request"
+                );
             }
         })
     };

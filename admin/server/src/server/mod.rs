@@ -2,8 +2,9 @@
 //!
 //! `health` serves the probes and the metrics, which need no signature. `dispatch` serves the admin
 //! API: it authenticates each call, decodes it with `operation`, and runs the handler of its route.
-//! `openapi` describes the API to programs.
+//! `audit` describes a call for the log, and `openapi` the API to programs.
 
+mod audit;
 pub(crate) mod dispatch;
 pub(crate) mod health;
 pub(crate) mod openapi;

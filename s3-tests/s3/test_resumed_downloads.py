@@ -30,13 +30,14 @@ def test_a_download_resumes_only_if_the_object_is_the_same(s3, raw, bucket, encr
     assert resume(raw, bucket, etag, first, "HEAD").header("content-length") == str(len(new))
 
 
-def test_only_a_strong_etag_or_the_exact_date_resumes(s3, raw, bucket):
+def test_only_a_strong_etag_resumes(s3, raw, bucket):
     etag = s3.put_object(Bucket=bucket, Key="k", Body=b"0123456789")["ETag"]
     date = raw.request("HEAD", f"/{bucket}/k").header("last-modified")
-    assert resume(raw, bucket, date, 8).body == b"89"
+    assert resume(raw, bucket, etag, 8).body == b"89"
     assert resume(raw, bucket, etag, 10).status == 416
 
-    for other in (f"W/{etag}", "*", "Mon, 01 Jan 2001 00:00:00 GMT", EXPIRES, "nonsense"):
+    # An object that was overwritten within the same second has the same date.
+    for other in (f"W/{etag}", "*", date, EXPIRES, "nonsense"):
         for first in (8, 10):
             answer = resume(raw, bucket, other, first)
             assert (answer.status, answer.body) == (200, b"0123456789"), other

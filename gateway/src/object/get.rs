@@ -397,7 +397,7 @@ impl RequestedRange {
         let size = info.head.size;
         match self {
             Self::Resumed(range) => {
-                let is_same = |value| is_same_version(value, info.head.etag, info.head.modified_ms);
+                let is_same = |value| is_same_version(value, info.head.etag);
                 let is_unchanged = headers.get_all(IF_RANGE).iter().all(is_same);
                 if is_unchanged { Self::Range(range) } else { Self::Whole }.resolve(headers, info)
             }

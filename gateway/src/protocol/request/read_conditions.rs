@@ -91,12 +91,10 @@ impl ConditionHeaders {
 }
 
 /// Whether the value of `If-Range` describes this version, so that a resumed download may continue
-/// with a range of it (RFC 9110 section 13.1.5). Only a strong ETag or the exact date does.
-pub(crate) fn is_same_version(if_range: &HeaderValue, etag: Etag, modified_ms: UnixMs) -> bool {
-    if_range.to_str().is_ok_and(|validator| {
-        Etag::parse(validator) == Some(etag)
-            || seconds_of_date(validator) == Some(modified_ms / 1000)
-    })
+/// with a range of it. Only a strong validator does (RFC 9110 section 13.1.5). A date is none,
+/// because two versions of a key can be written within one second.
+pub(crate) fn is_same_version(if_range: &HeaderValue, etag: Etag) -> bool {
+    if_range.to_str().ok().and_then(Etag::parse) == Some(etag)
 }
 
 /// Whether a list of ETags contains this one, or is `*`. Items may be quoted or bare, weak or

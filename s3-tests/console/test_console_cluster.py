@@ -46,9 +46,7 @@ def findings_of(browser):
 
 @pytest.mark.timeout(600)
 def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
-    if not AXE.exists():
-        assert "CI" not in os.environ, "axe is missing: run `npm ci` in admin/console/web"
-        pytest.skip("axe is missing: run `npm ci` in admin/console/web")
+    assert AXE.exists(), "axe is missing: run `npm ci` in admin/console/web"
 
     s3, bucket = client_of(cluster), fresh_name()
     s3.create_bucket(Bucket=bucket)

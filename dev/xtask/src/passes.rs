@@ -5,7 +5,8 @@
 //! `INPUTS` identifies the content of the working tree, whether it is committed or not, and the
 //! variables that change what tests do.
 //!
-//! Invariant: a stage is recorded only if the tree at its end is that of the run's start.
+//! Invariant: a stage is recorded only if the tree was that of the run's start at its end, and at the
+//! end of every build and stage before it.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
@@ -27,7 +28,8 @@ pub(crate) struct Passes {
     tree: String,
     directory: PathBuf,
     /// A Git index of our own, which one lane uses at a time.
-    index: Mutex<PathBuf>,
+    /// It is `None` once the tree has been seen to differ.
+    index: Mutex<Option<PathBuf>>,
 }
 
 impl Passes {
@@ -51,7 +53,7 @@ impl Passes {
         (variables, has_long_runs).hash(&mut hasher);
 
         let directory = records.join(format!("{tree}-{:016x}", hasher.finish()));
-        Ok(Self { root: root.to_owned(), tree, directory, index: Mutex::new(index) })
+        Ok(Self { root: root.to_owned(), tree, directory, index: Mutex::new(Some(index)) })
     }
 
     /// Returns the counts of a stage if it has passed.
@@ -60,10 +62,16 @@ impl Passes {
         Some(Counts { passed, failed: 0 })
     }
 
+    /// Returns whether the tree is that of the run's start, and was so at each earlier call.
+    pub(crate) fn check_tree(&self) -> bool {
+        let mut index = self.index.lock();
+        index.take_if(|index| !tree_id(&self.root, index).is_ok_and(|tree| tree == self.tree));
+        index.is_some()
+    }
+
     /// Records that a stage has passed.
     pub(crate) fn record(&self, stage: &str, counts: Counts) -> Result<()> {
-        let is_unchanged = tree_id(&self.root, &self.index.lock())? == self.tree;
-        ensure!(is_unchanged, "the tree has changed since this run started");
+        ensure!(self.check_tree(), "the tree has changed since this run started");
 
         std::fs::create_dir_all(&self.directory)?;
         std::fs::write(self.directory.join(stage), counts.passed.to_string())
@@ -112,6 +120,7 @@ mod tests {
         assert!(run.record("second", counts).is_err());
 
         write("code", "old");
+        assert!(run.record("third", counts).is_err(), "it may have built the other tree");
         assert_eq!(open(false).counts_of("first"), Some(counts));
         run.forget("first");
         assert_eq!(open(false).counts_of("first"), None);

@@ -198,7 +198,12 @@ impl<'a> Runner<'a> {
                 self.report.prepare(&row, || workspace.build_server(profile))
             }
         };
-        outcome.get_or_init(run).clone()
+        let server = outcome.get_or_init(run).clone();
+        // Later stages test this build, even if the tree changes back.
+        if let Some(passes) = &self.passes {
+            passes.check_tree();
+        }
+        server
     }
 
     /// Returns the command that runs pytest against a kind of server.

@@ -507,7 +507,14 @@ def test_a_default_key_keeps_the_spelling_of_its_arn(s3, bucket):
 
 @pytest.mark.parametrize(
     "operator, form",
-    [("StringEquals", "{}"), ("StringEquals", KEY_IDS[0]), ("ArnLike", "arn:aws:kms:*:*:key/{}")],
+    [
+        ("StringEquals", "{}"),
+        ("StringEquals", KEY_IDS[0]),
+        ("ArnEquals", KEY_IDS[0]),
+        ("ArnLike", "arn:*:*:*:*:key/{}"),
+        ("StringLike", "*:key/{}"),
+        ("ArnLike", "arn:aws:kms:us-east-1:${{aws:PrincipalAccount}}:key/{}"),
+    ],
 )
 def test_a_denial_of_a_key_holds_for_all_its_spellings(s3, bucket, operator, form):
     condition = {operator: {"s3:x-amz-server-side-encryption-aws-kms-key-id": form.format("first")}}
@@ -518,6 +525,14 @@ def test_a_denial_of_a_key_holds_for_all_its_spellings(s3, bucket, operator, for
     for spelling in ["{}", *KEY_IDS]:
         assert refusal(s3.put_object, **put, SSEKMSKeyId=spelling.format("first"))[0] == 403
         assert outcome(s3.put_object, **put, SSEKMSKeyId=spelling.format("second")) == OK
+
+
+@pytest.mark.parametrize("others", ["arn:aws:kms:*:999999999999:key/*", "a*"])
+def test_a_pattern_for_other_keys_does_not_match(s3, bucket, others):
+    condition = {"StringLike": {"s3:x-amz-server-side-encryption-aws-kms-key-id": others}}
+    denial = deny("s3:PutObject", s3_arn(f"{bucket}/*"), Principal="*", Condition=condition)
+    s3.put_bucket_policy(Bucket=bucket, Policy=document(denial))
+    assert outcome(s3.put_object, Bucket=bucket, Key="k", **MODES["named"][0]) == OK
 
 
 def test_a_named_key_encrypts_only_in_the_buckets_of_its_account(server, root):

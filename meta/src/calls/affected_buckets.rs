@@ -93,7 +93,7 @@ fn read(om: &Om, view: &ReadView) -> Result<BucketNeeds, StateError> {
 fn default_key(document: &[u8]) -> Option<&str> {
     let document = str::from_utf8(document).ok().filter(|it| it.contains("<SSEAlgorithm>"))?;
     match document.split_once("<KMSMasterKeyID>") {
-        Some((_, rest)) => rest.split('<').next(),
+        Some((_, rest)) => rest.split('<').next().map(wire::om::encryption_key_name),
         None => Some(CLUSTER_ENCRYPTION_KEY),
     }
 }

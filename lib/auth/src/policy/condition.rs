@@ -46,6 +46,8 @@ pub(super) struct Condition {
     if_exists: bool,
     is_negated: bool,
     test: Comparison,
+    /// Whether it has a pattern for the ARNs of encryption keys. Others see only a key's name.
+    has_key_arn: bool,
     pub(super) dependence: Dependence,
 }
 
@@ -130,7 +132,8 @@ impl Condition {
         }
 
         let kind = match kind {
-            ConditionOperator::Arn if key.reduces_arns() => {
+            // The ARN of one encryption key becomes its name.
+            ConditionOperator::Arn if key.is_encryption_key() => {
                 ConditionOperator::Text(MatchStyle::Wildcards)
             }
             kind => kind,
@@ -147,7 +150,8 @@ impl Condition {
             .chain([&key])
             .any(ConditionKey::differs_by_object);
         let dependence = if differs { Dependence::Object } else { Dependence::Request };
-        Ok(Self { key, set, if_exists, is_negated, test, dependence })
+        let has_key_arn = key.is_encryption_key() && wanted.iter().any(|text| text.contains(':'));
+        Ok(Self { key, set, if_exists, is_negated, test, has_key_arn, dependence })
     }
 
     /// Returns whether it holds, or `None` if the query does not say enough yet.
@@ -184,7 +188,12 @@ impl Condition {
         let implied = self.key.implied_values(context).iter();
         let implied = implied.map(|text| KeyValues::One(ConditionValue::of_text(text)));
         let implied = implied.chain(self.key.values_in_other_case(context));
-        let all = std::iter::once(self.key.values(context)).chain(implied);
+        let own = if self.has_key_arn {
+            self.key.name_and_arn(context)
+        } else {
+            self.key.values(context)
+        };
+        let all = std::iter::once(own).chain(implied);
         let mut each = all.map(|values| self.holds_for(&values, context, work));
         if context.is_denial { each.any(identity) } else { each.all(identity) }
     }

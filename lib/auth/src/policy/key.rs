@@ -470,16 +470,28 @@ impl ConditionKey {
         )
     }
 
-    /// Returns whether [`Self::canonical`] turns the ARNs of a policy into plain names.
-    pub(super) fn reduces_arns(&self) -> bool {
+    /// Returns whether its value is the name of an encryption key.
+    pub(super) fn is_encryption_key(&self) -> bool {
         matches!(self.attribute, RequestAttribute::EncryptionKey)
+    }
+
+    /// Returns the name of the request's encryption key and its ARN, which has the store's region
+    /// and the account of the bucket's owner.
+    pub(super) fn name_and_arn<'a>(&self, context: &PolicyContext<'a>) -> KeyValues<'a> {
+        let KeyValues::One(name) = self.values(context) else { return KeyValues::Missing };
+        let region = context.question.conditions.region.unwrap_or_default();
+        let account = context.owner.map(account_id).unwrap_or_default();
+        let arn = format!("arn:aws:kms:{region}:{account}:key/{}", name.text());
+        KeyValues::Either([name, ConditionValue::Text(arn.into())])
     }
 
     /// Returns a value of a policy in the one spelling that the key's values have in requests.
     pub(super) fn canonical(&self, wanted: &str) -> String {
         match self.attribute {
             RequestAttribute::IfMatch => wanted.replace('"', ""),
-            RequestAttribute::EncryptionKey => wire::om::encryption_key_name(wanted).to_owned(),
+            RequestAttribute::EncryptionKey if !wanted.contains(['*', '?', '$']) => {
+                wire::om::encryption_key_name(wanted).to_owned()
+            }
             RequestAttribute::Grant(_) => {
                 let bare = wanted.replace(['"', ' '], "");
                 let grantee = |text: &str| match text.split_once('=') {

@@ -249,6 +249,11 @@ fn state_of(name: &str, context: &PolicyContext<'_>, work: &WorkBudget) -> KeySt
 
     if let KeyState::Values(values) = &state {
         work.add(values.iter().map(String::len).sum());
+        // Another spelling of an encryption key must not evade a denial.
+        let is_alias = |id: &String| wire::om::encryption_key_name(id) != id;
+        if key.ends_with("-kms-key-id") && values.iter().any(is_alias) {
+            return KeyState::AsOnAws;
+        }
     }
     state
 }

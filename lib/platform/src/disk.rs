@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
@@ -38,6 +39,41 @@ pub struct DiskSpace {
     pub capacity: u64,
     /// Bytes that we can still use.
     pub available: u64,
+}
+
+/// How a copy-on-write file system manages space. Each write needs free space there, also one that
+/// overwrites data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyOnWrite {
+    /// Like Btrfs. Each allocation is an extent, which is freed only when no part of it is in use.
+    Extents,
+    /// Like ZFS. Files consist of records of 128 KiB by default, which may be compressed. Space
+    /// cannot be preallocated.
+    Records,
+}
+
+impl CopyOnWrite {
+    /// Returns how long it can take until space that was freed can be written again.
+    pub const fn free_delay(self) -> Duration {
+        match self {
+            // A write that lacks space commits the transaction.
+            Self::Extents => Duration::ZERO,
+            // Three transaction groups of five seconds.
+            Self::Records => Duration::from_secs(15),
+        }
+    }
+}
+
+/// How a file is stored on a copy-on-write file system.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct FileAllocation {
+    /// The space that it occupies according to the file system. Btrfs omits the unused parts of
+    /// extents.
+    pub bytes: u64,
+    /// Whether [`BlockFile::mark_extents_separate`] was called for it.
+    pub has_separate_extents: bool,
+    /// Whether copy-on-write is disabled for it, as by `chattr +C`.
+    pub is_overwritten_in_place: bool,
 }
 
 /// How a file is opened.
@@ -111,6 +147,17 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// range is overwritten with zeros and keeps its space.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
 
+    /// Returns how the file is stored. Only for disks with [`DiskIo::copy_on_write`].
+    fn allocation(&self) -> io::Result<FileAllocation> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Records that each part which may be freed has extents of its own. A copy of the file is not
+    /// marked, because it has other extents. Only for [`CopyOnWrite::Extents`].
+    fn mark_extents_separate(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Hints that this range will not be written again, so that the system may begin to write it to
     /// the disk.
     fn start_writeback(&self, _offset: u64, _length: u64) {}
@@ -166,6 +213,15 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
     /// Returns whether [`BlockFile::punch`] frees space on this disk.
     fn can_punch(&self) -> bool;
 
+    /// Returns how the file system manages space, if it is known to be copy-on-write.
+    fn copy_on_write(&self) -> Option<CopyOnWrite> {
+        None
+    }
+
+    /// Hints that space which was freed should count in [`Self::space`] now. Btrfs otherwise takes
+    /// up to 30 seconds. This may write all dirty data of the file system, but guarantees nothing.
+    fn commit_frees(&self) {}
+
     /// Returns a name of the file system that no other one has, on any machine. `None` if the disk
     /// shares its space with no other, or if that is not known.
     fn file_system(&self) -> Option<String> {
@@ -189,6 +245,11 @@ pub fn read_in_place(file: &dyn BlockFile, offset: u64, out: &mut [u8]) -> io::R
         None => task::block_in_place(|| file.read_into(offset, out))?,
     }
     Ok(())
+}
+
+/// Returns whether an error means that the disk is full or a quota is exceeded.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns whether the file system of an empty file, which is open for writing, can punch holes.
@@ -347,6 +408,18 @@ impl DiskIo for Directory {
         can_punch(&self.lock)
     }
 
+    fn copy_on_write(&self) -> Option<CopyOnWrite> {
+        return_on_linux!(linux::copy_on_write(&self.handle));
+        None
+    }
+
+    fn commit_frees(&self) {
+        if self.copy_on_write() == Some(CopyOnWrite::Extents) {
+            // A failed write-back is still reported by the next sync of its file.
+            let _ = system::sync_file_system(&self.handle);
+        }
+    }
+
     fn file_system(&self) -> Option<String> {
         // The processes and containers of a machine share its boot id and its device numbers. The
         // id of the file system itself would not do, because clones of a machine have the same.
@@ -492,6 +565,16 @@ impl BlockFile for SystemFile {
         let overwrite = || write_zeros(self, offset, length);
         return_on_linux!(linux::punch(&self.file, offset, length).unwrap_or_else(overwrite));
         overwrite()
+    }
+
+    fn allocation(&self) -> io::Result<FileAllocation> {
+        return_on_linux!(linux::allocation(&self.file));
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn mark_extents_separate(&self) -> io::Result<()> {
+        return_on_linux!(linux::mark_extents_separate(&self.file));
+        Ok(())
     }
 
     fn start_reading(&self, range: Range<u64>) {

@@ -21,7 +21,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex, RecursiveRwLock};
 
-use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
+use crate::disk::{BlockFile, CopyOnWrite, DiskIo, DiskSpace, FileAllocation, OpenMode};
 
 /// The cause of the error of every call through a closed fence.
 #[derive(Debug)]
@@ -241,6 +241,14 @@ impl DiskIo for FencedDir {
         self.handle.call(|dir| Ok(dir.can_punch())).unwrap_or(false)
     }
 
+    fn copy_on_write(&self) -> Option<CopyOnWrite> {
+        self.handle.call(|dir| Ok(dir.copy_on_write())).ok()?
+    }
+
+    fn commit_frees(&self) {
+        self.handle.hint(DiskIo::commit_frees);
+    }
+
     fn file_system(&self) -> Option<String> {
         self.file_system.clone()
     }
@@ -297,6 +305,14 @@ impl BlockFile for Handle<dyn BlockFile> {
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
         self.call(|file| file.punch(offset, length))
+    }
+
+    fn allocation(&self) -> io::Result<FileAllocation> {
+        self.call(BlockFile::allocation)
+    }
+
+    fn mark_extents_separate(&self) -> io::Result<()> {
+        self.call(BlockFile::mark_extents_separate)
     }
 
     fn start_writeback(&self, offset: u64, length: u64) {

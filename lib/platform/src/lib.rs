@@ -9,6 +9,7 @@
 //! | `machine`, `hardware` | the real or simulated machine on which a task runs, and what it offers |
 //! | `fs`, `net` | the paths, ports and connections of that machine |
 //! | `disk` | traits for a daemon's directory and files, and their real implementation |
+//! | `reserve` | disk space that is set aside for deletions on a full disk |
 //! | `system`, `systemd` | the calls that differ between operating systems; the service manager |
 //! | `allocator`, `memory` | allocate memory, and give freed memory back to the system |
 //! | `open_files` | the file descriptor limit, and its division among uses |
@@ -48,6 +49,7 @@ pub mod machine;
 pub mod memory;
 pub mod net;
 pub mod open_files;
+pub mod reserve;
 mod scope;
 #[cfg(feature = "simulation")]
 pub mod simulated;

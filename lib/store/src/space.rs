@@ -4,7 +4,8 @@
 //! that used its last byte could therefore never free any. The Raft log keeps a spare segment for
 //! this case (see `consensus::log`). For the state file (the redb database), a preallocated
 //! *reserve* file occupies space. When the disk is full and the state file must grow, the reserve
-//! is truncated.
+//! is truncated. On a copy-on-write file system, any write of the log or the state file can need it
+//! (`platform::reserve`).
 //!
 //! Admission control (`consensus::driver`) rejects commands in two stages:
 //!
@@ -19,10 +20,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-use platform::disk::{BlockFile, DiskIo, OpenMode};
+use platform::disk::DiskIo;
+pub use platform::disk::is_full;
+use platform::reserve::Reserve;
 
 /// The name of the reserve file in a replica's directory.
 pub const RESERVE: &str = "reserve";
@@ -61,40 +62,26 @@ impl Admission {
 /// The reserve file of a group and the free space around it.
 #[derive(Debug)]
 pub struct SpaceReserve {
-    disk: Arc<dyn DiskIo>,
-    file: Mutex<Arc<dyn BlockFile>>,
-    size: u64,
-    left: AtomicU64,
+    pub(crate) disk: Arc<dyn DiskIo>,
+    file: Arc<Reserve>,
 }
 
 impl SpaceReserve {
     /// Creates or opens the reserve and fills it up as far as there is space.
     pub fn open(disk: &Arc<dyn DiskIo>, size: u64) -> io::Result<SpaceReserve> {
-        let file = disk.open(RESERVE, OpenMode::Either)?;
-        let left = file.length()?;
-        let reserve = SpaceReserve {
-            disk: Arc::clone(disk),
-            file: Mutex::new(file),
-            size,
-            left: AtomicU64::new(left),
-        };
-
-        if left > size {
-            reserve.file.lock().set_length(size)?;
-            reserve.left.store(size, Ordering::Release);
-        }
-        reserve.refill(0)?;
-        Ok(reserve)
+        let file = Reserve::open(disk, RESERVE, size)?;
+        file.refill(0)?;
+        Ok(SpaceReserve { disk: Arc::clone(disk), file })
     }
 
     /// Returns which commands may be accepted, and the free space in bytes. Refills the reserve
     /// first if that leaves at least `free_min` bytes free.
     pub fn admission(&self, free_min: u64) -> io::Result<(Admission, u64)> {
-        self.refill(free_min)?;
-        let (left, free) = (self.left.load(Ordering::Acquire), self.free()?);
-        let admission = if left < self.size / 2 {
+        self.file.refill(free_min)?;
+        let free = self.disk.space()?.available;
+        let admission = if self.file.is_low() {
             Admission::Nothing
-        } else if left < self.size || free < free_min {
+        } else if self.file.left() < self.file.size() || free < free_min {
             Admission::FreeingOnly
         } else {
             Admission::All
@@ -104,44 +91,13 @@ impl SpaceReserve {
 
     /// Gives `bytes` of the reserve back to the file system. Returns false if none are left.
     pub(crate) fn release(&self, bytes: u64) -> io::Result<bool> {
-        let file = self.file.lock();
-        let left = self.left.load(Ordering::Acquire);
-        if left == 0 {
-            return Ok(false);
-        }
-        let rest = left.saturating_sub(bytes);
-        file.set_length(rest)?;
-        self.left.store(rest, Ordering::Release);
-        Ok(true)
+        self.file.release(bytes)
     }
-
-    fn refill(&self, free_min: u64) -> io::Result<()> {
-        let left = self.left.load(Ordering::Acquire);
-        if left == self.size || self.free()? < (self.size - left) + free_min {
-            return Ok(());
-        }
-
-        let file = self.file.lock();
-        match file.allocate(left, self.size - left) {
-            Ok(()) => self.left.store(self.size, Ordering::Release),
-            Err(error) if is_full(&error) => file.set_length(left)?,
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    fn free(&self) -> io::Result<u64> {
-        Ok(self.disk.space()?.available)
-    }
-}
-
-/// Returns whether an error means that the disk is full or a quota is exceeded.
-pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]
 mod tests {
+    use platform::disk::OpenMode;
     use platform::simulated::SimulatedDisk;
 
     use super::*;
@@ -174,6 +130,6 @@ mod tests {
         let disk: Arc<dyn DiskIo> = Arc::new(disk);
         drop(SpaceReserve::open(&disk, SIZE).unwrap());
         let reserve = SpaceReserve::open(&disk, SIZE / 2).unwrap();
-        assert_eq!(reserve.left.load(Ordering::Acquire), SIZE / 2);
+        assert_eq!(reserve.file.left(), SIZE / 2);
     }
 }

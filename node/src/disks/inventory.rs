@@ -19,6 +19,7 @@ use anyhow::Context;
 use datanode::format::identity::IDENTITY_NAME;
 use platform::disk::{DiskIo, LOST_AND_FOUND, OpenMode};
 use platform::fs;
+use platform::reserve::with_reserve;
 use store::ReplicaSummary;
 use wire::cluster::recovery::{CommitWatermark, LogPosition};
 use wire::ids::ClusterId;
@@ -126,7 +127,7 @@ pub(crate) fn write_watermark(dir: &Path, watermark: &CommitWatermark) -> std::i
     body.resize(PAGE_BYTES - 4, 0);
     let page = [&crc::crc32c(&body).to_le_bytes(), &body[..]].concat();
     if before.len() == 2 * PAGE_BYTES && !has_wrapped {
-        file.write_at(number % 2 * PAGE_BYTES as u64, &[&page])?;
+        with_reserve(&*io, || file.write_at(number % 2 * PAGE_BYTES as u64, &[&page]))?;
         return file.sync_data();
     }
     // Allocate both pages now, so that later writes succeed on a full disk.

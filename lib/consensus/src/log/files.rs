@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use platform::disk::{BlockFile, DiskIo, OpenMode, write_zeros};
+use platform::reserve::with_reserve;
 use raft::eraftpb::HardState;
 use store::{ReplicaIdentity, is_full};
 use uuid::Uuid;
@@ -297,7 +298,9 @@ pub(crate) fn prepare_rebuilt(
 
     disk.rename(&spare, PREPARING).map_err(io_error("rename", disk, &spare))?;
     let file = open_file(disk, PREPARING)?;
-    file.write_at(0, &[&fill(size)]).map_err(io_error("write", disk, PREPARING))?;
+    let bytes = fill(size);
+    with_reserve(disk, || file.write_at(0, &[&bytes]))
+        .map_err(io_error("write", disk, PREPARING))?;
     file.sync_all().map_err(io_error("sync", disk, PREPARING))?;
     disk.rename(PREPARING, REBUILT).map_err(io_error("rename", disk, PREPARING))?;
     disk.sync_names().map_err(io_error("sync", disk, ""))

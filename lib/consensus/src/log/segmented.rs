@@ -3,7 +3,8 @@
 //! Appending to a growing file makes every fdatasync commit file system metadata too, and can fail
 //! halfway on a full disk. So the log overwrites fixed-size *segments*. Each is zero-filled in
 //! advance or recycled, and waits as a *spare* until it is needed. [`Log::admit`] can therefore
-//! tell before a proposal whether its record will fit.
+//! tell before a proposal whether its record will fit. A copy-on-write file system needs space for
+//! overwrites too, which then comes from `platform::reserve`.
 //!
 //! ```text
 //!  recycled once a               the segment being written            the next segment
@@ -47,6 +48,7 @@ mod replay;
 mod spares;
 mod term_index;
 
+use platform::reserve::with_reserve;
 use raft::eraftpb::{Entry, HardState};
 use store::remove_if_present;
 
@@ -202,8 +204,9 @@ impl SegmentedLog {
         }
         let at = self.write_offset - self.buffer.len() as u64;
         let segment = self.index.last_segment();
-        let written = segment.file.write_at(at, &[&self.buffer]);
-        written.map_err(io_error("write", &*self.config.disk, &segment.name))?;
+        let disk = &*self.config.disk;
+        let written = with_reserve(disk, || segment.file.write_at(at, &[&self.buffer]));
+        written.map_err(io_error("write", disk, &segment.name))?;
         self.buffer.clear();
         self.unsynced = true;
         Ok(())
@@ -263,7 +266,8 @@ impl SegmentedLog {
 
         let disk = &*self.config.disk;
         let SpareSegment { name, file, .. } = spare;
-        file.write_at(0, &[&header.encode()]).map_err(io_error("write", disk, name))?;
+        let written = with_reserve(disk, || file.write_at(0, &[&header.encode()]));
+        written.map_err(io_error("write", disk, name))?;
         file.sync_all().map_err(io_error("sync", disk, name))?;
         Ok(header)
     }

@@ -30,7 +30,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use self::contents::{FileContents, PAGE_BYTES, ZERO_BYTES, toss, zero_page};
-use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
+use crate::disk::{BlockFile, CopyOnWrite, DiskIo, DiskSpace, FileAllocation, OpenMode};
 use crate::disk_time::{DiskQueue, DiskSpeed};
 use crate::scope::check_running;
 
@@ -99,6 +99,7 @@ struct SimulatedDiskState {
     unreadable: BTreeSet<(u64, u64)>,
     is_gone: bool,
     can_punch: bool,
+    copy_on_write: Option<CopyOnWrite>,
     trace: u64,
 }
 
@@ -242,6 +243,7 @@ impl SimulatedDisk {
             unreadable: BTreeSet::new(),
             is_gone: false,
             can_punch: true,
+            copy_on_write: None,
             trace: 0,
         };
         Self::handle(Arc::new(Mutex::new(shared)), String::new())
@@ -382,6 +384,11 @@ impl SimulatedDisk {
     /// Sets whether the disk can punch holes. If it cannot, a punch writes zeros.
     pub fn set_can_punch(&self, can_punch: bool) {
         self.shared.lock().can_punch = can_punch;
+    }
+
+    /// Sets what the disk reports about copy-on-write. It does not store data differently.
+    pub fn set_copy_on_write(&self, kind: Option<CopyOnWrite>) {
+        self.shared.lock().copy_on_write = kind;
     }
 
     /// Returns how much was opened and read so far.
@@ -572,6 +579,15 @@ impl DiskIo for SimulatedDisk {
     fn can_punch(&self) -> bool {
         self.shared.lock().can_punch
     }
+
+    fn copy_on_write(&self) -> Option<CopyOnWrite> {
+        self.shared.lock().copy_on_write
+    }
+
+    fn file_system(&self) -> Option<String> {
+        // Only reserves need a name, to form their pool.
+        self.copy_on_write().map(|_| format!("{:p}", self.shared))
+    }
 }
 
 #[derive(Debug)]
@@ -761,6 +777,16 @@ impl BlockFile for SimulatedFile {
                 }
             }
             Ok(())
+        })
+    }
+
+    fn allocation(&self) -> io::Result<FileAllocation> {
+        // Count whole records, as ZFS does without compression.
+        const RECORD_PAGES: u64 = 32;
+        self.with(&[20], |contents, _| {
+            let records = BTreeSet::from_iter(contents.pages.keys().map(|it| it / RECORD_PAGES));
+            let bytes = records.len() as u64 * RECORD_PAGES * PAGE_BYTES;
+            Ok(FileAllocation { bytes, ..FileAllocation::default() })
         })
     }
 

@@ -1,24 +1,32 @@
 //! The calls that only Linux has.
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
-use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, SeekFrom, fadvise, seek};
+use rustix::fs::{
+    Advice, FallocateFlags, IFlags, Mode, OFlags, SeekFrom, XattrFlags, fadvise, seek,
+};
 use rustix::io::{Errno, retry_on_intr};
 
 use super::{HINT_BYTES, UnsuitableFileSystem, is_process_error};
+use crate::disk::{CopyOnWrite, FileAllocation};
 
 /// The alignment in bytes that direct reads need on disks with the largest usual sectors. It does not
 /// depend on the size of a page.
 const DIRECT_ALIGNMENT: usize = 4096;
+
+/// The extended attribute of a file with separate extents. Its value is [`identity_of`] the file.
+const SEPARATE_EXTENTS: &str = "user.ferrozone.separate-extents";
 
 /// Reads with `O_DIRECT`. Returns None if the system does not offer that for this file.
 pub(crate) fn read_direct(file: &File, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
@@ -132,6 +140,38 @@ fn fallocate(
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => None,
         outcome => Some(outcome.map_err(io::Error::from)),
     }
+}
+
+/// Returns the kind of a file's file system, if it is copy-on-write.
+pub(crate) fn copy_on_write(file: &File) -> Option<CopyOnWrite> {
+    // Btrfs and ZFS.
+    match rustix::fs::fstatfs(file).ok()?.f_type {
+        0x9123_683e => Some(CopyOnWrite::Extents),
+        0x2fc1_2fc1 => Some(CopyOnWrite::Records),
+        _ => None,
+    }
+}
+
+pub(crate) fn allocation(file: &File) -> io::Result<FileAllocation> {
+    let (metadata, mut mark) = (file.metadata()?, [0; 64]);
+    let length = rustix::fs::fgetxattr(file, SEPARATE_EXTENTS, &mut mark[..]).unwrap_or(0);
+    let flags = rustix::fs::ioctl_getflags(file);
+    Ok(FileAllocation {
+        bytes: metadata.blocks() * 512,
+        has_separate_extents: mark[..length] == *identity_of(&metadata).as_bytes(),
+        is_overwritten_in_place: !flags.is_ok_and(|flags| !flags.contains(IFlags::NOCOW)),
+    })
+}
+
+pub(crate) fn mark_extents_separate(file: &File) -> io::Result<()> {
+    let identity = identity_of(&file.metadata()?);
+    Ok(rustix::fs::fsetxattr(file, SEPARATE_EXTENTS, identity.as_bytes(), XattrFlags::empty())?)
+}
+
+/// Returns a file's inode number and birth time. A snapshot has the same, but a copy does not.
+fn identity_of(metadata: &Metadata) -> String {
+    let birth = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    format!("{} {}", metadata.ino(), birth.unwrap_or_default().as_nanos())
 }
 
 /// Begins to read a range into the page cache. This is only a hint, so errors do not matter.

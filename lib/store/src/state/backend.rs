@@ -4,7 +4,8 @@
 //! or during a delayed write-back. Here, growing the file only makes it sparse. Each 1 MiB piece is
 //! allocated just before its first write. If the disk is full, the space comes from shrinking a
 //! preallocated reserve file. New commands are rejected before that reserve runs out (see `space`),
-//! to keep `ENOSPC` from reaching redb.
+//! to keep `ENOSPC` from reaching redb. Preallocation guarantees nothing on a copy-on-write file
+//! system, so there the write itself uses the reserve.
 //!
 //! Corrupt pages are never passed to redb (see `platform::database::pages`). The exception is a
 //! B-tree leaf that can still be parsed: each row has its own checksum, so the leaf's intact rows
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use platform::database::pages::{DamagedPage, PageChecks};
 use platform::disk::BlockFile;
 use platform::fence::OutOfService;
+use platform::reserve::with_reserve;
 use redb::{BackendError, StorageBackend};
 
 use crate::abort::fatal_below_redb;
@@ -46,6 +48,7 @@ pub(crate) struct StateBackend {
     allocated: Mutex<Vec<u64>>,
     /// `None` for a file that must not use the reserve.
     reserve: Option<Arc<SpaceReserve>>,
+    preallocates: bool,
     checks: PageChecks,
     health: Arc<StateHealth>,
     /// Pages that were read because they were not in the cache of the process.
@@ -68,11 +71,19 @@ impl StateBackend {
             length,
             written_bytes: Arc::default(),
             allocated: Mutex::default(),
+            preallocates: reserve.as_ref().is_none_or(|it| it.disk.copy_on_write().is_none()),
             reserve,
             checks,
             health,
             page_reads: counter!("consensus_page_reads_total", "group" => group.to_owned()),
         })
+    }
+
+    fn with_reserve(&self, mut write: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        match &self.reserve {
+            Some(reserve) => with_reserve(&*reserve.disk, write),
+            None => write(),
+        }
     }
 
     fn ensure_allocated(&self, offset: u64, size: u64) -> io::Result<()> {
@@ -133,7 +144,7 @@ impl StorageBackend for StateBackend {
         if let Some(word) = allocated.get_mut((whole / 64) as usize) {
             *word &= (1 << (whole % 64)) - 1;
         }
-        self.file.set_length(len)?;
+        self.with_reserve(|| self.file.set_length(len))?;
         self.length.store(len, Ordering::Relaxed);
         Ok(())
     }
@@ -149,8 +160,10 @@ impl StorageBackend for StateBackend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.ensure_allocated(offset, data.len() as u64)?;
+        if self.preallocates {
+            self.ensure_allocated(offset, data.len() as u64)?;
+        }
         self.written_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
-        Ok(self.checks.write(&*self.file, offset, data)?)
+        Ok(self.with_reserve(|| self.checks.write(&*self.file, offset, data))?)
     }
 }

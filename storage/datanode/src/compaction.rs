@@ -1,11 +1,12 @@
-//! Compacts replicas on file systems that cannot punch holes. The worker, its metrics and its
-//! temporary file are named `rewrite`.
+//! Compacts replicas where hole punching does not free the space. The worker, its metrics and its
+//! temporary file are named `rewrite`. The same worker runs `relocation`.
 //!
 //! Deletion normally frees a block's space by hole punching (`block::deletion`). Without that, a
 //! container file with one live block would keep its full size. So once deleted blocks take up at
 //! least half of a *sealed* file (one that accepts no new blocks), this worker copies the live
-//! blocks into a new file on the same disk. On any file system, the same procedure rescues a file
-//! that was unlinked while the datanode still had it open.
+//! blocks into a new file on the same disk. It does the same if a copy-on-write file system keeps
+//! the space of holes (`disk::container::retained`). On any file system, the same procedure rescues
+//! a file that was unlinked while the datanode still had it open.
 //!
 //! ```text
 //! copy the live blocks to <id>.rewrite -> seal, sync -> read back
@@ -32,7 +33,6 @@
 //!   recovery (`format::recovery`). Compaction would discard their intact chunks, which may be the
 //!   last copies.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +56,7 @@ use crate::format::extent_check::ExtentCheck;
 use crate::format::file_names::file_name;
 use crate::index::{DiskRow, IndexBatch};
 use crate::metrics;
+use crate::relocation::{FREED_BYTES_MIN, Relocator};
 use crate::startup::compaction_recovery::{compaction_file_name, no_compaction};
 
 /// How often the worker checks for a replica to compact.
@@ -64,16 +65,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// An iteration starts no further block after this many bytes.
 const TURN_BYTES: u64 = 16 << 20;
-/// Minimum number of bytes that the compaction of a sealed replica must free.
-const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Minimum number of dead bytes for which an open replica is closed. Writers notice each close.
 const CLOSE_BYTES_MIN: u64 = 64 << 20;
 /// Number of bytes that the index needs for a block while it has both the old and the new row.
 const ROW_BYTES: u64 = 128;
 
-/// Returns whether a compaction frees at least `minimum` bytes, and at least as many as it writes.
-fn is_mostly_dead(state: &ContainerInner, minimum: u64) -> bool {
-    state.dead_bytes() >= state.live_bytes().max(minimum)
+/// Returns the number of bytes that a compaction frees, or 0 if that is not worth its writes.
+fn bytes_to_free(state: &ContainerInner, can_punch: bool) -> u64 {
+    if can_punch {
+        return state.retained_to_free().filter(|it| !it.can_relocate).map_or(0, |it| it.bytes);
+    }
+    if state.dead_bytes() >= state.live_bytes() { state.dead_bytes() } else { 0 }
 }
 
 /// Returns the number of free bytes that a compaction needs.
@@ -98,6 +100,7 @@ fn is_compactable(state: &ContainerInner) -> bool {
 #[derive(Default)]
 pub(crate) struct Compactor {
     current: Option<Compaction>,
+    relocator: Relocator,
 }
 
 impl Worker for Compactor {
@@ -108,18 +111,36 @@ impl Worker for Compactor {
     }
 
     async fn run_once(&mut self, node: &Arc<DatanodeContext>) -> Result<Progress, Failure> {
-        if self.current.is_some() {
+        if self.current.is_some() || self.relocator.is_running() {
             node.disk.throttle.wait_for_admission(TURN_BYTES).await;
         }
-        let (node, mut current) = (node.clone(), self.current.take());
-        let turn = task::spawn_blocking(move || {
-            run_step(&node, &mut current).map(|progress| (progress, current))
-        });
+        let (node, mut worker) = (node.clone(), std::mem::take(self));
+        let turn = task::spawn_blocking(move || (worker.step(&node), worker));
 
         let turn = turn.await.map_err(|_| Failure::new(Status::Internal, "a rewrite panicked"))?;
-        let (progress, current) = turn?;
-        self.current = current;
-        Ok(progress)
+        let progress;
+        (progress, *self) = turn;
+        Ok(progress?)
+    }
+}
+
+impl Compactor {
+    /// Runs the next step of a relocation or a compaction. Blocking.
+    fn step(&mut self, node: &DatanodeContext) -> Result<Progress, BlockError> {
+        if let Some(kind) = node.disk.copy_on_write.filter(|_| !node.disk.is_failed()) {
+            node.disk.commit_frees_if_short();
+            for container in node.all_containers() {
+                // An error is handled where it is detected, and must not hold up other replicas.
+                let _ = container.measure_retained(kind);
+            }
+            if self.current.is_none()
+                && find_removed(node).is_none()
+                && let Some(progress) = self.relocator.step(node)?
+            {
+                return Ok(progress);
+            }
+        }
+        run_step(node, &mut self.current)
     }
 }
 
@@ -176,7 +197,7 @@ fn find_removed(node: &DatanodeContext) -> Option<Arc<Container>> {
 /// compaction frees the most, among those for which there is enough free space.
 fn pick_candidate(node: &DatanodeContext) -> Option<Arc<Container>> {
     let disk = &node.disk;
-    if disk.can_punch || disk.is_failed() {
+    if !disk.may_compact() || disk.is_failed() {
         return None;
     }
     let available = disk.available_for(SpaceUse::Replacement).ok()?;
@@ -184,18 +205,22 @@ fn pick_candidate(node: &DatanodeContext) -> Option<Arc<Container>> {
     let (mut best, mut best_bytes) = (None, 0);
     for container in node.all_containers() {
         let mut state = container.state.lock();
+        let freed_bytes = bytes_to_free(&state, disk.can_punch);
         let is_to_close = state.next_offset >= disk.compactable_bytes_max
-            || is_mostly_dead(&state, CLOSE_BYTES_MIN);
+            || freed_bytes >= CLOSE_BYTES_MIN
+            || state
+                .retained_to_free()
+                .is_some_and(|it| it.can_relocate && it.bytes >= FREED_BYTES_MIN);
         if is_to_close && !state.is_sealed && !std::mem::replace(&mut state.is_full, true) {
             disk.changed(container.id());
         }
 
         let is_candidate = is_compactable(&state)
             && state.fetches == 0
-            && is_mostly_dead(&state, FREED_BYTES_MIN)
+            && freed_bytes >= FREED_BYTES_MIN
             && space_needed(&state) <= available;
-        if is_candidate && state.dead_bytes() > best_bytes {
-            (best, best_bytes) = (Some(container.clone()), state.dead_bytes());
+        if is_candidate && freed_bytes > best_bytes {
+            (best, best_bytes) = (Some(container.clone()), freed_bytes);
         }
     }
     best
@@ -237,8 +262,7 @@ impl Compaction {
             (state.next_offset, state.deletion_done, space_needed(&state))
         };
         let space = disk.claim(SpaceUse::Replacement, needed_bytes)?;
-        let mut blocks: Vec<_> = indexed_blocks(&old)?.into_iter().collect();
-        blocks.sort_unstable_by_key(|(_, extent)| std::cmp::Reverse(extent.offset));
+        let to_copy = old.blocks_in_reverse_file_order()?;
 
         // Clear any `Compaction` row left by an earlier compaction. After a crash, it would make
         // recovery treat this file as complete.
@@ -254,13 +278,14 @@ impl Compaction {
             space,
             file: disk.io.open(&compaction_file_name(id), OpenMode::Fresh).map_err(failed)?,
             end: old.layout.first_extent(),
-            to_copy: blocks.into_iter().map(|(local, _)| local).collect(),
+            to_copy,
             copied: Vec::new(),
             verified: 0,
             is_synced: false,
             is_committed: false,
             old,
         };
+        disk.mark_extents_separate(&*compaction.file)?;
         compaction.write(0, &[&compaction.old.header.encode()])?;
         Ok(compaction)
     }
@@ -298,7 +323,12 @@ impl Compaction {
         let from = pinned.extent;
         let to = Extent { offset: self.end, size: layout.extent_bytes(from.length), ..from };
         // The space was claimed, but other processes may have filled the disk.
-        self.old.disk.check_index_space()?;
+        let disk = &self.old.disk;
+        disk.check_index_space()?;
+        if disk.needs_separate_extents() {
+            let allocated = self.file.allocate(to.offset, to.size);
+            allocated.map_err(|error| disk.io_failed("rewrite a block", error))?;
+        }
 
         let (block, generation) = (self.old.block(local), self.old.header.generation);
         let (nonce, length) = (wire::random::u64(), from.length);
@@ -393,7 +423,7 @@ impl Compaction {
         }
 
         // Every live block must be in the new file. Those deleted meanwhile are erased there too.
-        let live = indexed_blocks(&old)?;
+        let live = old.indexed_blocks()?;
         let (kept, deleted): (Vec<_>, Vec<_>) =
             self.copied.iter().partition(|block| live.get(&block.local) == Some(&block.from));
         if kept.len() != live.len() {
@@ -412,6 +442,7 @@ impl Compaction {
                 allocated_end: self.end,
                 is_full: false,
                 removed: None,
+                retained: None,
                 to_punch: deleted.iter().map(|block| (block.local, block.to)).collect(),
                 pins: Default::default(),
                 ..state.clone()
@@ -456,6 +487,7 @@ impl Compaction {
         node.containers.write().insert(id, new.clone());
         disk.files.opened(&new);
         disk.changed(id);
+        disk.record_free();
 
         let freed_bytes = self.old_end.saturating_sub(self.end);
         metrics::compaction_done(freed_bytes);
@@ -480,18 +512,4 @@ impl Drop for Compaction {
             );
         }
     }
-}
-
-/// Returns all blocks of a replica. Fails if a row is corrupt, because its block would be left out.
-fn indexed_blocks(container: &Arc<Container>) -> Result<BTreeMap<LocalId, Extent>, BlockError> {
-    let mut blocks = BTreeMap::new();
-    let corrupt = container.disk.index.visit_blocks(container.id(), |local, extent| {
-        blocks.insert(local, extent);
-    });
-
-    if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
-        container.record_damage("rows of the index are corrupt");
-        return Err(BlockError::Damaged(container.id(), "rows of its index are corrupt"));
-    }
-    Ok(blocks)
 }

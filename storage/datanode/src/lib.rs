@@ -12,7 +12,8 @@
 //! * `node/`: the [`Datanode`] itself, its block service, its heartbeat and its workers.
 //! * `replication/`: copying replicas, building shards and repairing blocks from other datanodes.
 //! * `scanner/`: the scrub and other checks for corrupt, missing and orphaned blocks.
-//! * `compaction`: compacting replicas on file systems that cannot punch holes.
+//! * `compaction`: compacting replicas where hole punching does not free the space.
+//! * `relocation`: rewriting replicas in place, which has that effect on Btrfs.
 //! * `context/`: the set of replicas and the queues of SCM's commands, which all of the above
 //!   share.
 //! * `startup/`: opening a disk and recovering it after a crash.
@@ -34,6 +35,7 @@ pub mod format;
 mod index;
 mod metrics;
 mod node;
+mod relocation;
 mod replication;
 mod scanner;
 mod startup;

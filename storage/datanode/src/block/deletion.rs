@@ -46,6 +46,7 @@ use std::io;
 use std::sync::Arc;
 
 use platform::disk::OpenMode;
+use platform::reserve::with_reserve;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, Generation, LocalId};
 
@@ -172,7 +173,8 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     for (local, extent) in &due {
         let size = punchable_bytes(container, *local, extent)?;
         if size > 0 {
-            let punched = file.punch(extent.offset, size);
+            // ZFS rewrites a record that is only partly inside the hole.
+            let punched = with_reserve(&*disk.io, || file.punch(extent.offset, size));
             punched.map_err(|error| disk.io_failed("punch a block", error))?;
         }
     }
@@ -180,7 +182,12 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     wire::failpoint::hit("datanode_delete_punched");
 
     let offsets: BTreeSet<u64> = due.iter().map(|(_, extent)| extent.offset).collect();
-    container.state.lock().to_punch.retain(|(_, extent)| !offsets.contains(&extent.offset));
+    {
+        let mut state = container.state.lock();
+        state.to_punch.retain(|(_, extent)| !offsets.contains(&extent.offset));
+        (state.retained, state.punched_ns) = (None, wire::clock::steady_ns());
+    }
+    disk.record_free();
     disk.mark_dirty(container);
     let batch = IndexBatch {
         remove_pending_punches: due
@@ -259,9 +266,11 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
 
     let file = container.file()?;
     if state_end(container) > end {
-        file.set_length(end).map_err(|error| disk.io_failed("cut a container", error))?;
+        with_reserve(&*disk.io, || file.set_length(end))
+            .map_err(|error| disk.io_failed("cut a container", error))?;
     }
-    file.write_at(PAGE_BYTES, &[&encode_seal(&container.header, end, 0)])
+    let seal = encode_seal(&container.header, end, 0);
+    with_reserve(&*disk.io, || file.write_at(PAGE_BYTES, &[&seal]))
         .map_err(|error| disk.io_failed("seal a container", error))?;
     disk.sync("seal a container", container.id(), || file.sync_data())?;
     wire::failpoint::hit("datanode_container_sealed");
@@ -344,5 +353,6 @@ fn remove_file(disk: &Disk, id: ContainerId) -> Result<(), BlockError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| disk.io.sync_names()),
     };
+    disk.record_free();
     removed.map_err(|error| disk.io_failed("remove a container", error))
 }

@@ -5,7 +5,7 @@
 //!       lock            held while the process runs
 //!       index.redb      the index: a database of where each block is stored
 //!       clean           exists only after a clean shutdown
-//!       ballast         a filler file, deleted to make space for the index on a full disk
+//!       ballast         a filler file, truncated to make space for the index on a full disk
 //!       <id>.container  one file per container
 //! ```
 //!
@@ -45,7 +45,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use platform::actor::{self, ActorExit};
-use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
+use platform::disk::{CopyOnWrite, DiskIo, DiskSpace, OpenMode, is_process_error};
+use platform::reserve::Reserve;
 use tokio::sync::mpsc;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, Generation};
@@ -58,10 +59,10 @@ use crate::disk::file_cache::FileCache;
 use crate::disk::group_commit::CommitQueue;
 use crate::disk::load::DiskLoad;
 use crate::disk::scrub_history::ScrubHistory;
-use crate::disk::space::{INDEX_FREE_BYTES_MIN, SpaceAccounting, SpaceUse};
+use crate::disk::space::{SpaceAccounting, SpaceUse};
 use crate::disk::throttle::{BackgroundThrottle, SEEK_BYTES};
 use crate::error::BlockError;
-use crate::format::file_names::{BALLAST_NAME, CLEAN_NAME, TEST_NAME};
+use crate::format::file_names::{CLEAN_NAME, TEST_NAME};
 use crate::format::identity::{IDENTITY_NAME, Identity};
 use crate::index::{ContainerRow, DiskRow, Index, IndexBatch, IndexError};
 use crate::metrics::BlockMetrics;
@@ -103,6 +104,8 @@ pub(crate) struct Disk {
     pub(crate) scrub: ScrubHistory,
     /// Whether the file system can punch holes. If it cannot, replicas are compacted instead.
     pub(crate) can_punch: bool,
+    pub(crate) copy_on_write: Option<CopyOnWrite>,
+    ballast: Arc<Reserve>,
     /// A three-way replica accepts no more blocks once it stores this many bytes, because the
     /// reserve is sized for the shards of such a container. Waiting for SCM to close it would take
     /// a heartbeat, which is too late on a small, fast disk.
@@ -165,7 +168,7 @@ impl Disk {
     pub(crate) fn new(
         io: Arc<dyn DiskIo>,
         index: Index,
-        files: Arc<FileCache>,
+        ballast: Arc<Reserve>,
         changes: Arc<ChangedContainers>,
         config: &DatanodeConfig,
         space: DiskSpace,
@@ -187,15 +190,19 @@ impl Disk {
         };
         let reserve = config.reserve_bytes.max(compaction_reserve).max(shard_reserve);
         let page = crate::format::extent::PAGE_BYTES;
-        let step = config.growth_step.min(space.capacity / 256).max(page).next_multiple_of(page);
+        let copy_on_write = io.copy_on_write();
+        let step = if copy_on_write.is_some() { page } else { config.growth_step };
+        let step = step.min(space.capacity / 256).max(page).next_multiple_of(page);
         Arc::new(Self {
             scrub: ScrubHistory::default(),
             can_punch: io.can_punch(),
+            copy_on_write,
+            ballast,
             convertible_bytes_max,
             compactable_bytes_max: if io.can_punch() { u64::MAX } else { largest },
             io,
             index,
-            files,
+            files: Arc::new(FileCache::new(config.open_files_max)),
             commits: CommitQueue::default(),
             load: Arc::default(),
             metrics: BlockMetrics::new(),
@@ -259,6 +266,11 @@ impl Disk {
 
     pub(crate) fn prepare_ahead(&self) -> u64 {
         self.growth_step.min(PREPARE_AHEAD_BYTES)
+    }
+
+    /// Whether hole punching may leave space that only a compaction frees.
+    pub(crate) fn may_compact(&self) -> bool {
+        !self.can_punch || self.copy_on_write.is_some()
     }
 
     /// Whether the disk is out of service for writes.
@@ -411,41 +423,6 @@ impl Disk {
         self.io.space().map_err(|error| self.io_failed("query the free space", error))
     }
 
-    /// Returns an error if there may be too little space for the index. Removes the ballast first
-    /// if that is needed.
-    pub(crate) fn check_index_space(&self) -> Result<(), BlockError> {
-        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
-            return Ok(());
-        }
-        if self.io.remove(BALLAST_NAME).is_ok() {
-            tracing::warn!(
-                disk = %self.io.name(),
-                "disk is full: released its reserved space for the index"
-            );
-        }
-        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
-            Ok(())
-        } else {
-            Err(BlockError::DiskFull)
-        }
-    }
-
-    /// Creates the ballast again once there is plenty of free space.
-    pub(crate) fn restore_ballast(&self) {
-        let Ok(space) = self.space() else { return };
-        let bytes = self.config.ballast_bytes.min(space.capacity / 64);
-        let is_scarce = self.available_for_blocks() < 2 * bytes;
-        let is_wanted = bytes > 0 && !self.is_failed() && !is_scarce;
-        if !is_wanted || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
-            return;
-        }
-        let made =
-            self.io.open(BALLAST_NAME, OpenMode::Fresh).and_then(|file| file.allocate(0, bytes));
-        if let Err(error) = made {
-            tracing::warn!(disk = %self.io.name(), %error, "cannot reserve space for the index");
-        }
-    }
-
     /// Returns the free space that blocks may still take. SCM places containers by this number.
     pub(crate) fn available_for_blocks(&self) -> u64 {
         if self.is_failed() { 0 } else { self.available_for(SpaceUse::Data).unwrap_or(0) }
@@ -464,7 +441,7 @@ impl Disk {
 
     /// Asks for zero-filling ahead.
     pub(crate) fn prepare_soon(&self, container: &Arc<Container>) {
-        if !self.has_big_writes() {
+        if self.copy_on_write.is_none() && !self.has_big_writes() {
             // If the queue is full, the next writer asks again.
             let _ = self.preparer.try_send(Some(container.clone()));
         }

@@ -9,9 +9,10 @@
 //! last free bytes are a *reserve*, which only these operations and the disk's index may use.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use platform::disk::BlockFile;
+use platform::disk::{BlockFile, CopyOnWrite, DiskIo};
+use platform::reserve::{Reserve, spare_bytes};
 
 use crate::disk::Disk;
 use crate::error::BlockError;
@@ -19,6 +20,9 @@ use crate::error::BlockError;
 /// Minimum free space for writing the index. Running out of space inside redb would take the disk
 /// out of service.
 pub(crate) const INDEX_FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// With fewer bytes for new blocks than this, freed space is made available without delay.
+const SHORT_BYTES: u64 = 256 << 20;
 
 /// What space is claimed for.
 #[derive(Debug, Clone, Copy)]
@@ -31,12 +35,16 @@ pub(crate) enum SpaceUse {
     /// the replicas, so other disks must store several shards before one of their own replicas is
     /// converted. With two parity shards, these add up to at most one container.
     Conversion,
+    /// A piece of a block that is relocated. This may be the only way to get any space back.
+    Relocation,
 }
 
 /// The reserve of a disk, and the space that is claimed.
 pub(crate) struct SpaceAccounting {
     reserve: u64,
     claimed: Arc<AtomicU64>,
+    /// Whether space was freed since the last [`Disk::commit_frees_if_short`].
+    has_freed: AtomicBool,
 }
 
 /// A guard that keeps free space from being claimed by others.
@@ -47,7 +55,7 @@ pub(crate) struct SpaceClaim {
 
 impl SpaceAccounting {
     pub(crate) fn new(reserve: u64) -> Self {
-        Self { reserve, claimed: Arc::default() }
+        Self { reserve, claimed: Arc::default(), has_freed: AtomicBool::new(false) }
     }
 
     /// Returns the number of bytes that a use must leave free.
@@ -56,6 +64,7 @@ impl SpaceAccounting {
             SpaceUse::Data => self.reserve,
             SpaceUse::Replacement => (self.reserve / 2).max(2 * INDEX_FREE_BYTES_MIN),
             SpaceUse::Conversion => (self.reserve / 8).max(2 * INDEX_FREE_BYTES_MIN),
+            SpaceUse::Relocation => 2 * INDEX_FREE_BYTES_MIN,
         }
     }
 }
@@ -103,6 +112,68 @@ impl Disk {
         }
         Err(BlockError::DiskFull)
     }
+
+    /// Returns whether blocks must be allocated one by one, so that each can be freed.
+    pub(crate) fn needs_separate_extents(&self) -> bool {
+        self.copy_on_write == Some(CopyOnWrite::Extents)
+    }
+
+    /// Records in a file that its blocks are allocated one by one, if the disk needs that.
+    pub(crate) fn mark_extents_separate(&self, file: &dyn BlockFile) -> Result<(), BlockError> {
+        if !self.needs_separate_extents() {
+            return Ok(());
+        }
+        file.mark_extents_separate().map_err(|error| self.io_failed("mark a container", error))
+    }
+
+    /// Returns an error if there may be too little space for the index. Releases the ballast first
+    /// if that is needed.
+    pub(crate) fn check_index_space(&self) -> Result<(), BlockError> {
+        if self.space()?.available >= INDEX_FREE_BYTES_MIN {
+            return Ok(());
+        }
+        let available = if self.copy_on_write.is_some() {
+            // Each write releases what it needs. The lower half stays for the next start.
+            spare_bytes(&*self.io)
+        } else {
+            release_ballast(&*self.io, &self.ballast);
+            self.space()?.available
+        };
+        if available >= INDEX_FREE_BYTES_MIN { Ok(()) } else { Err(BlockError::DiskFull) }
+    }
+
+    /// Refills the ballast once there is plenty of free space.
+    pub(crate) fn restore_ballast(&self) {
+        let free_min = self.space_accounting.reserve + self.ballast.size();
+        if !self.is_failed()
+            && let Err(error) = self.ballast.refill(free_min)
+        {
+            tracing::warn!(disk = %self.io.name(), %error, "cannot reserve space for the index");
+        }
+    }
+
+    /// Records that a block or a file was freed.
+    pub(crate) fn record_free(&self) {
+        self.space_accounting.has_freed.store(true, Ordering::Relaxed);
+    }
+
+    /// Makes freed space available if writers may be waiting for it. Blocking.
+    pub(crate) fn commit_frees_if_short(&self) {
+        let has_freed = self.space_accounting.has_freed.swap(false, Ordering::Relaxed);
+        if has_freed && self.available_for_blocks() < SHORT_BYTES {
+            self.io.commit_frees();
+        }
+    }
+}
+
+/// Releases the whole ballast of a full disk. Returns whether that freed any space.
+pub(crate) fn release_ballast(io: &dyn DiskIo, ballast: &Reserve) -> bool {
+    let is_released = ballast.release(u64::MAX).unwrap_or(false);
+    if is_released {
+        let disk = io.name();
+        tracing::warn!(%disk, "disk is full: released its reserved space for the index");
+    }
+    is_released
 }
 
 impl SpaceClaim {

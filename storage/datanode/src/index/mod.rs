@@ -44,6 +44,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use platform::database::pages::{Commit, DamagedPage, PageChecks, ReadFrom};
 use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
+use platform::reserve::with_reserve;
 use redb::{
     BackendError, Database, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase,
     ReadableTable, StorageBackend, TableDefinition, WriteTransaction,
@@ -774,7 +775,7 @@ impl StorageBackend for IndexBackend {
     }
 
     fn set_len(&self, length: u64) -> Result<(), BackendError> {
-        Ok(self.record_error(self.file.set_length(length))?)
+        Ok(self.record_error(with_reserve(&*self.health.disk, || self.file.set_length(length)))?)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
@@ -782,6 +783,7 @@ impl StorageBackend for IndexBackend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        Ok(self.record_error(self.checks.write(&*self.file, offset, data))?)
+        let write = || self.checks.write(&*self.file, offset, data);
+        Ok(self.record_error(with_reserve(&*self.health.disk, write))?)
     }
 }

@@ -24,7 +24,7 @@ use crate::context::DatanodeContext;
 use crate::context::copy_registry::{CopyCommand, CopyRegistry, CopySource};
 use crate::disk::Disk;
 use crate::disk::container::{Container, ContainerInner};
-use crate::disk::space::SpaceUse;
+use crate::disk::space::{SpaceClaim, SpaceUse};
 use crate::error::BlockError;
 use crate::format::extent::{
     ContainerHeader, Extent, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, decode_seal,
@@ -107,6 +107,8 @@ pub(crate) struct CopyFile {
     skipped: Vec<LocalId>,
     throttle: CopyThrottle,
     is_named: bool,
+    /// If extents are allocated separately: the end of the last one, and the space for the rest.
+    unallocated: Option<(u64, SpaceClaim)>,
 }
 
 /// The block that is being received.
@@ -193,13 +195,13 @@ impl CopyFile {
             CopySource::Shard(_, sources) if sources.coded.is_none() => SpaceUse::Conversion,
             _ => SpaceUse::Data,
         };
-        let _claim = disk.claim(space_use, needed_bytes)?;
+        let claim = disk.claim(space_use, needed_bytes)?;
 
         node.copies.record_target(command.container, &disk, header.replication);
 
         let failed = |error| disk.io_failed("make a copy", error);
         let file = disk.io.open(&copy_name(command.container), OpenMode::Fresh).map_err(failed)?;
-        let copy = Self {
+        let mut copy = Self {
             file: file.clone(),
             header,
             layout,
@@ -217,13 +219,19 @@ impl CopyFile {
                 bytes: 0,
             },
             is_named: false,
+            unallocated: None,
             disk: disk.clone(),
             node,
         };
 
         // From here on, dropping `copy` removes the file. Allocating first makes a full disk fail
         // early.
-        file.allocate(0, needed_bytes.next_multiple_of(PAGE_BYTES)).map_err(failed)?;
+        if disk.needs_separate_extents() {
+            disk.mark_extents_separate(&*file)?;
+            copy.unallocated = Some((layout.first_extent(), claim));
+        } else {
+            file.allocate(0, needed_bytes.next_multiple_of(PAGE_BYTES)).map_err(failed)?;
+        }
         file.write_at(0, &[&header.encode()]).map_err(failed)?;
         Ok(copy)
     }
@@ -388,9 +396,28 @@ impl CopyFile {
         Ok(())
     }
 
+    /// Allocates the extents begun since the last call, unless the whole file is allocated.
+    fn allocate_extents(&mut self) -> Result<(), BlockError> {
+        let Some((start, claim)) = &mut self.unallocated else { return Ok(()) };
+        let first = self.extents.partition_point(|(_, it)| it.offset + it.size <= *start);
+        let ends = self.extents[first..].iter().map(|(_, extent)| extent.offset + extent.size);
+        let current =
+            self.current.as_ref().map(|it| it.offset + self.layout.extent_bytes(it.length));
+        for end in ends.chain(current) {
+            if end > *start {
+                let allocated = self.file.allocate(*start, end - *start);
+                allocated.map_err(|error| self.disk.io_failed("write a copy", error))?;
+                claim.spend(end - *start);
+                *start = end;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes the complete pages in the buffer.
     fn write_pages(&mut self) -> Result<(), BlockError> {
         self.disk.check(self.id())?;
+        self.allocate_extents()?;
         let whole = self.buffer.len() - self.buffer.len() % PAGE_BYTES as usize;
         let written = self.file.write_at(self.position, &[&self.buffer[..whole]]);
         written.map_err(|error| self.disk.io_failed("write a copy", error))?;

@@ -39,6 +39,7 @@ use std::sync::Arc;
 use platform::database::pages::{Commit, DamagedPage, ReadFrom};
 use platform::database::read_ahead::ReadAhead;
 use platform::disk::{DiskIo, OpenMode, is_process_error};
+use platform::reserve::Reserve;
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{GENERATION_UNKNOWN, RepairReport, ReplicaCondition, ReplicaReport};
 use wire::storage::block::Replication;
@@ -46,8 +47,8 @@ use wire::storage::block::Replication;
 use crate::block::deletion;
 use crate::config::DatanodeConfig;
 use crate::disk::container::{Container, ContainerInner};
-use crate::disk::file_cache::FileCache;
 use crate::disk::scrub_history::unless_corrupt;
+use crate::disk::space::release_ballast;
 use crate::disk::{ChangedContainers, Disk};
 use crate::error::{BlockError, OpenError};
 use crate::format::extent::{ContainerHeader, PAGE_BYTES, Salt, Seal, decode_seal};
@@ -105,20 +106,24 @@ pub(crate) fn open_disk(
     now_ms: u64,
 ) -> Result<OpenedDisk, OpenError> {
     let identity = identify(config, &*io)?;
-    let names = io.list().map_err(|source| OpenError::Io { disk: io.name(), source })?;
+    let failed = |source| OpenError::Io { disk: io.name(), source };
+    let names = io.list().map_err(failed)?;
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     let was_clean = has(CLEAN_NAME);
+    let ballast_bytes = config.ballast_bytes.min(io.space().map_err(failed)?.capacity / 64);
+    let ballast = Reserve::open(&io, BALLAST_NAME, ballast_bytes).map_err(failed)?;
 
     let has_note = has(SALVAGE_NOTE_NAME);
     if has_note {
-        salvage_index(&io, config.index_cache_bytes, true)?;
+        salvage_index(&io, &ballast, config.index_cache_bytes, true)?;
     }
     let mut is_salvaged = false;
     let (opened, to_seal) = loop {
         let health = IndexHealth::new(&io);
-        match recover_disk(config, &io, changes, &identity, &health, was_clean, now_ms) {
+        match recover_disk(config, (&io, &ballast), changes, &identity, &health, was_clean, now_ms)
+        {
             Err(_) if health.is_damaged() && !is_salvaged => {
-                salvage_index(&io, config.index_cache_bytes, false)?;
+                salvage_index(&io, &ballast, config.index_cache_bytes, false)?;
                 is_salvaged = true;
             }
             recovered => break recovered?,
@@ -142,7 +147,7 @@ pub(crate) fn open_disk(
 /// safe to repeat after an error, just like a start after a crash.
 fn recover_disk(
     config: &DatanodeConfig,
-    io: &Arc<dyn DiskIo>,
+    (io, ballast): (&Arc<dyn DiskIo>, &Arc<Reserve>),
     changes: &Arc<ChangedContainers>,
     identity: &Identity,
     health: &Arc<IndexHealth>,
@@ -152,13 +157,13 @@ fn recover_disk(
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let mut names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
     if !names.contains(INDEX_NAME) {
-        create_index(io, config.index_cache_bytes)?;
+        create_index(io, ballast, config.index_cache_bytes)?;
         names = io.list().map_err(failed)?.into_iter().collect();
     }
 
     // Opening the index changes none of its rows, so the clean-shutdown marker can stay if this
     // fails.
-    let index = open_index(io, config.index_cache_bytes, health)?;
+    let index = open_index(io, ballast, config.index_cache_bytes, health)?;
     if names.contains(CLEAN_NAME) {
         // Remove the marker before anything is written, so that a crash from here on triggers
         // recovery.
@@ -169,8 +174,8 @@ fn recover_disk(
     compaction_recovery::recover(&**io, &index, &mut names, index_failed)?;
     let space = io.space().map_err(failed)?;
     let tombstones = index.tombstones().map_err(index_failed)?;
-    let files = Arc::new(FileCache::new(config.open_files_max));
-    let disk = Disk::new(io.clone(), index, files, changes.clone(), config, space, identity);
+    let disk =
+        Disk::new(io.clone(), index, ballast.clone(), changes.clone(), config, space, identity);
     if let Err(error) = disk.check_index_space() {
         tracing::warn!(disk = %disk.io.name(), %error, "opening a disk without space for its index");
     }
@@ -273,8 +278,12 @@ fn remove_salvage_note(io: &dyn DiskIo) -> io::Result<()> {
 
 /// Creates an empty index under a temporary name, and then renames it. If it were created in place,
 /// a crash could leave a partial file, which the next start would report as a damaged index.
-fn create_index(io: &Arc<dyn DiskIo>, cache_bytes: usize) -> Result<(), OpenError> {
-    let created = with_ballast(&**io, || {
+fn create_index(
+    io: &Arc<dyn DiskIo>,
+    ballast: &Reserve,
+    cache_bytes: usize,
+) -> Result<(), OpenError> {
+    let created = with_ballast(&**io, ballast, || {
         let failed = |error: io::Error| IndexError::of_disk(&error);
         let file = io.open(INDEX_NEW_NAME, OpenMode::Fresh).map_err(failed)?;
         drop(Index::open(file.clone(), cache_bytes, &IndexHealth::new(io))?);
@@ -287,10 +296,11 @@ fn create_index(io: &Arc<dyn DiskIo>, cache_bytes: usize) -> Result<(), OpenErro
 /// Opens the index, and tells `health` if it is damaged.
 fn open_index(
     io: &Arc<dyn DiskIo>,
+    ballast: &Reserve,
     cache_bytes: usize,
     health: &Arc<IndexHealth>,
 ) -> Result<Index, OpenError> {
-    let opened = with_ballast(&**io, || {
+    let opened = with_ballast(&**io, ballast, || {
         let file = io.open(INDEX_NAME, OpenMode::Either);
         let file = file.and_then(|file| io.sync_names().map(|()| file));
         let file = file.map_err(|error| IndexError::of_disk(&error))?;
@@ -306,13 +316,11 @@ fn open_index(
 /// Runs `write`, and again without the ballast if the disk is full.
 fn with_ballast<T>(
     io: &dyn DiskIo,
+    ballast: &Reserve,
     write: impl Fn() -> Result<T, IndexError>,
 ) -> Result<T, IndexError> {
     match write() {
-        Err(IndexError::Io { is_full: true, .. }) if io.remove(BALLAST_NAME).is_ok() => {
-            tracing::warn!(disk = %io.name(), "disk is full: released its reserved space for the index");
-            write()
-        }
+        Err(IndexError::Io { is_full: true, .. }) if release_ballast(io, ballast) => write(),
         outcome => outcome,
     }
 }
@@ -328,6 +336,7 @@ fn with_ballast<T>(
 /// valid.
 fn salvage_index(
     io: &Arc<dyn DiskIo>,
+    ballast: &Reserve,
     cache_bytes: usize,
     is_suspected: bool,
 ) -> Result<(), OpenError> {
@@ -340,7 +349,7 @@ fn salvage_index(
         return remove_salvage_note(&**io).map_err(failed);
     }
 
-    let copied = with_ballast(&**io, || {
+    let copied = with_ballast(&**io, ballast, || {
         let walk = Commit::newest(&old, ReadFrom::Medium).and_then(|commit| commit.walk(|_| true));
         let walk = match walk {
             Err(error) if DamagedPage::behind(&error).is_some() => return Ok(None),
@@ -381,7 +390,8 @@ fn salvage_index(
 /// Salvages the index of a disk. Returns the number of containers that it keeps, or None on any
 /// error. For fuzzing.
 pub fn salvaged_containers(io: &Arc<dyn DiskIo>, cache_bytes: usize) -> Option<usize> {
-    salvage_index(io, cache_bytes, false).ok()?;
+    let ballast = Reserve::open(io, BALLAST_NAME, 0).ok()?;
+    salvage_index(io, &ballast, cache_bytes, false).ok()?;
     let file = io.open(INDEX_NAME, OpenMode::Either).ok()?;
     let index = Index::open(file, cache_bytes, &IndexHealth::new(io)).ok()?;
     Some(index.containers().ok()?.len())
@@ -686,6 +696,7 @@ pub(crate) fn create_container(
             let _ = disk.io.remove(&new_name);
         })?;
 
+    disk.mark_extents_separate(&*file)?;
     file.write_at(0, &[&header.encode()]).and_then(|()| file.sync_all()).map_err(failed)?;
     disk.io.rename(&new_name, &file_name(header.container)).map_err(failed)?;
     if !wire::planted::names_not_synced() {

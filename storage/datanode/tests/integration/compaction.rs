@@ -98,6 +98,28 @@ fn a_reader_finishes_in_the_old_file_and_the_new_one_needs_no_index() {
     });
 }
 
+#[test]
+fn records_that_small_blocks_share_are_compacted_but_large_holes_are_not() {
+    for (length, count, is_compacted) in [(20_000, 200, true), (2 * MIB, 8, false)] {
+        simulated(1, async move {
+            let disk = SimulatedDisk::new(1 << 30);
+            disk.set_copy_on_write(Some(platform::disk::CopyOnWrite::Records));
+            let node = TestDatanode::on(disk, |_| {}).await;
+            let mut live = fill(&node, length, &vec![length; count]).await;
+            let before = file_bytes(&node);
+
+            let dead = live.extract_if(.., |entry| entry.block.local.0 % 4 != 0);
+            let blocks = dead.map(|entry| entry.block.local).chain([LocalId(0)]).collect();
+            let delete = DatanodeAction::DeleteBlocks { transaction: 1, blocks, purged: 0 };
+            node.command(1, delete).await;
+            tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+
+            assert_eq!(file_bytes(&node) < before / 3, is_compacted, "blocks of {length} bytes");
+            assert_intact(&node, &live).await;
+        });
+    }
+}
+
 /// A legacy extent reserves more than its block if the length of the body was unknown.
 #[test]
 fn an_extent_that_is_larger_than_its_block_is_read_scrubbed_copied_and_compacted() {

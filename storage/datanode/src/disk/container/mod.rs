@@ -11,7 +11,8 @@
 //! Space is allocated sequentially and never reused: an extent belongs to one write permanently,
 //! even if that write fails. So a delayed write or a repeated hole punch cannot hit another block.
 //! The file is zero-filled ahead of the writers, so that syncing a small block does not also have
-//! to update file system metadata.
+//! to update file system metadata. On a copy-on-write file system that would not help, and the file
+//! grows by one extent at a time instead (see `retained`).
 //!
 //! The replica's state lists a write in `writing` (by block id) and `in_flight` (by offset) until
 //! its bytes are synced. Its block is then in the map `recent` until the disk's index has a row for
@@ -28,9 +29,10 @@
 //!   allocated there in the meantime.
 
 mod guards;
+mod retained;
 mod state;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -540,12 +542,38 @@ impl Container {
     fn look_up(&self, local: LocalId) -> Result<Option<Extent>, IndexError> {
         let indexed = self.disk.index.block(self.id(), local);
         // This comes second, because a compaction sets `replaced` before it changes the index.
-        if !self.disk.can_punch
+        if self.disk.may_compact()
             && let Some(extents) = &self.state.lock().replaced
         {
             return Ok(extents.get(&local).copied());
         }
         indexed
+    }
+
+    /// Returns all blocks in the index. Fails if a row is corrupt, because its block would be left
+    /// out.
+    pub(crate) fn indexed_blocks(
+        self: &Arc<Self>,
+    ) -> Result<BTreeMap<LocalId, Extent>, BlockError> {
+        let mut blocks = BTreeMap::new();
+        let corrupt = self.disk.index.visit_blocks(self.id(), |local, extent| {
+            blocks.insert(local, extent);
+        });
+
+        if corrupt.map_err(|error| BlockError::Index(error.to_string()))? > 0 {
+            self.record_damage("rows of the index are corrupt");
+            return Err(BlockError::Damaged(self.id(), "rows of its index are corrupt"));
+        }
+        Ok(blocks)
+    }
+
+    /// Returns the ids of [`Self::indexed_blocks`], so that popping them reads the file in order.
+    pub(crate) fn blocks_in_reverse_file_order(
+        self: &Arc<Self>,
+    ) -> Result<Vec<LocalId>, BlockError> {
+        let mut blocks = Vec::from_iter(self.indexed_blocks()?);
+        blocks.sort_unstable_by_key(|(_, extent)| std::cmp::Reverse(extent.offset));
+        Ok(blocks.into_iter().map(|(local, _)| local).collect())
     }
 
     /// Pins a block whose extent is known. Copies need this: they also read blocks deleted since

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use wire::ids::LocalId;
 use wire::scm::UNREADABLE_BLOCKS_MAX;
 
+use super::retained::RetainedSpace;
 use crate::format::extent::{Extent, HEADER_BYTES, PAGE_BYTES, TRAILER_BYTES, extent_bytes};
 
 /// The mutable state of a container.
@@ -69,6 +70,10 @@ pub(crate) struct ContainerInner {
     /// Extents of deleted blocks that are still to be punched, perhaps after their last reader has
     /// finished.
     pub(crate) to_punch: Vec<(LocalId, Extent)>,
+    /// When a block was last punched, on the steady clock.
+    pub(crate) punched_ns: u64,
+    /// The space that its holes occupy. None if that was not measured since the last punch.
+    pub(crate) retained: Option<RetainedSpace>,
     /// Number of readers by block.
     pub(crate) pins: HashMap<LocalId, u32>,
     /// The extents of the blocks in this file, set once a compacted file has replaced it. The

@@ -19,12 +19,12 @@ import urllib.request
 
 import pytest
 
-from faults.test_disk import MIB
+from faults.test_disk import MIB, fill_up
 from harness.admin import admin, is_healthy, problems
 from harness.clients import pattern
 from harness.cluster import ALL_ROLES, Cluster
 from harness.damage import flip
-from harness.disks import small_disk
+from harness.disks import on_each_file_system, small_disk
 from harness.metadata_files import PAGE, checkpoint_index, live_pages, records_before
 from harness.raw import Raw
 from harness.server import SMALL_SIZES, binary, merged, repetitions
@@ -219,31 +219,61 @@ def test_a_page_that_a_request_finds_damaged_is_rebuilt_in_the_same_process(make
     server.stop()
 
 
-def test_short_space_turns_the_protection_off_and_status_says_so(make_server, tmp_path):
+@on_each_file_system
+def test_a_full_disk_keeps_the_only_backup(make_server, tmp_path, file_system):
+    with small_disk(tmp_path / "disk", 256 * MIB, file_system) as disk:
+        server = make_server(SMALL_SIZES, directory=disk / "server")
+        server.log_path, server.out_path = tmp_path / "server.log", tmp_path / "server.out"
+        store = Store(server)
+        store.write(60)
+        wait_until("a backup", lambda: list(server.data.glob("backup-om/snapshot.0*")))
+
+        fill_up(disk)
+        wait_until("the full disk", lambda: "only commands that free space" in server.log())
+        for key in list(store.bodies)[:10]:
+            assert Raw(server.address).request("DELETE", f"/box/{key}").status == 204
+            del store.bodies[key]
+        # The backup looks at the disk once a second.
+        seen = backup_steps(server)
+        wait_until("three steps of each backup", lambda: backup_steps(server) > seen + 6)
+        server.kill()
+
+        (server.data / "om" / "state.redb").unlink()
+        (disk / "filler").unlink()
+        server.start()
+        store.check()
+        server.kill()
+
+
+def backup_steps(server):
+    with urllib.request.urlopen(server.admin + "/metrics", timeout=10) as answer:
+        line = r"ferrozone_worker_turns_total{[^}]*automatic-backups[^}]*} (\d+)"
+        return sum(map(int, re.findall(line, answer.read().decode())))
+
+
+def test_without_space_for_a_first_backup_status_says_so(make_server, tmp_path):
     def unprotected():
-        return [p for p in problems(server) if "is not protected against corruption" in p["what"]]
+        return [p for p in problems(server) if "too little free space" in p["what"]]
 
     with small_disk(tmp_path / "disk", 256 * MIB) as disk:
         server = make_server(SMALL_SIZES, directory=disk / "server")
         store = Store(server)
         store.write(60)
-        assert not unprotected() and list(server.data.glob("backup-om/snapshot.*"))
+        assert not unprotected()
+        server.stop()
 
-        # Writes are refused below 64 MiB, and the backups go before that.
-        def fill_and_count():
-            stat = os.statvfs(disk)
-            with open(disk / "filler", "ab") as filler:
-                more = max(1, stat.f_bavail * stat.f_frsize - 64 * MIB - PAGE)
-                os.posix_fallocate(filler.fileno(), filler.tell(), more)
-            return len(unprotected())
-
-        wait_until("a warning for OM and for SCM", lambda: fill_and_count() == 2)
-        assert all("too little free space" in problem["what"] for problem in unprotected())
-        assert not list(server.data.glob("backup-*/*.*"))
+        # Writes are refused below 64 MiB, and a backup leaves more than that.
+        for backup in server.data.glob("backup-*"):
+            shutil.rmtree(backup)
+        with open(disk / "filler", "wb") as filler:
+            os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - 60 * MIB)
+        server.start()
+        wait_until("a warning for OM and for SCM", lambda: len(unprotected()) == 2)
+        assert all("is not protected against corruption" in it["what"] for it in unprotected())
         store.check()
 
         (disk / "filler").unlink()
-        wait_until("new backups", lambda: not unprotected())
+        wait_until("new backups", lambda: "is not protected" not in str(problems(server)))
         store.write(5)
         server.kill()
         (server.data / "om" / "state.redb").unlink()

@@ -11,14 +11,33 @@ import pytest
 TOOL = pathlib.Path(__file__).resolve().parents[2] / "dev/bench/slow-disks/disks"
 
 
+# Runs a test on a file system that overwrites in place, and on a copy-on-write one.
+on_each_file_system = pytest.mark.parametrize(
+    "file_system", ["tmpfs", pytest.param("btrfs", marks=pytest.mark.slow)]
+)
+
+# The part of a small Btrfs image that holds its own metadata.
+BTRFS_METADATA_BYTES = 81 << 20
+
+
 @contextlib.contextmanager
-def small_disk(directory, size):
-    """Mounts a small file system. Skips the test without the right to do so."""
+def small_disk(directory, size, file_system="tmpfs"):
+    """Mounts a file system with room for about `size` bytes. Skips the test without the right to
+    do so.
+    """
     directory.mkdir()
+    image, source = directory.with_suffix(".img"), ["-o", f"size={size}", "tmpfs"]
+    if file_system == "btrfs":
+        if not shutil.which("mkfs.btrfs"):
+            assert "CI" not in os.environ, "install the system's package btrfs-progs"
+            pytest.skip("Btrfs comes from the system's package btrfs-progs")
+        with open(image, "wb") as file:
+            file.truncate(size + BTRFS_METADATA_BYTES)
+        subprocess.run(["mkfs.btrfs", "--quiet", image], check=True, capture_output=True)
+        source = ["-o", "loop", image]
+
     mount = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)],
-        capture_output=True,
-        text=True,
+        ["mount", "-t", file_system, *source, directory], capture_output=True, text=True
     )
     if mount.returncode != 0:
         pytest.skip(f"no right to mount a small disk: {mount.stderr.strip()}")
@@ -26,6 +45,13 @@ def small_disk(directory, size):
         yield directory
     finally:
         subprocess.run(["umount", "--lazy", str(directory)], check=True)
+        image.unlink(missing_ok=True)
+
+
+def free_bytes(directory):
+    """Returns the free space, including what the file system has yet to commit."""
+    subprocess.run(["sync", "--file-system", directory], check=True)
+    return shutil.disk_usage(directory).free
 
 
 @contextlib.contextmanager

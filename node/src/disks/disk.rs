@@ -64,6 +64,8 @@ pub(crate) struct DiskBackup {
     /// The `space_bytes` argument of [`BackupFollower::step`]. `None` until the group's leader has
     /// accepted the node's watermarks.
     pub(crate) room_bytes: Mutex<Option<(u64, u64)>>,
+    /// Whether a sole voter on this node rebuilds its state from this backup.
+    pub(crate) is_only_copy: AtomicBool,
     pub(crate) unwanted_rounds: AtomicU32,
     pub(crate) is_quarantined: AtomicBool,
     pub(crate) wakeup: Notify,

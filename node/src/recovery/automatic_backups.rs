@@ -111,6 +111,7 @@ impl AutomaticBackups {
             status: Mutex::new((follower.status(), None)),
             follower: follower.into(),
             room_bytes: Mutex::default(),
+            is_only_copy: AtomicBool::new(false),
             unwanted_rounds: AtomicU32::new(0),
             is_quarantined: AtomicBool::new(false),
             wakeup: Notify::new(),
@@ -155,8 +156,9 @@ impl AutomaticBackups {
         // A sole voter needs free space in which to rebuild its state.
         let replicas = Vec::from_iter(self.replicas.of(group).all().into_values());
         let is_here = matches!(&replicas[..], [sole] if Arc::ptr_eq(&sole.disk, disk));
-        let kept_bytes =
-            if is_here && self.is_for_state_rebuild(disk) { verdict.state_bytes } else { 0 };
+        let is_only_copy = !replicas.is_empty() && self.is_for_state_rebuild(disk);
+        backup.is_only_copy.store(is_only_copy, Ordering::Relaxed);
+        let kept_bytes = if is_here && is_only_copy { verdict.state_bytes } else { 0 };
         if backup.room_bytes.lock().replace((verdict.state_bytes, kept_bytes)).is_none() {
             backup.wakeup.notify_one();
         }
@@ -231,6 +233,7 @@ impl Worker for BackupWorker {
         }
         let mut follower = backup.follower.lock().await;
         let room_bytes = *backup.room_bytes.lock();
+        follower.set_only_copy(backup.is_only_copy.load(Ordering::Relaxed));
         let step = match room_bytes {
             Some(room) => {
                 follower.step(&GroupLeader(&backups.node.links, backup.group), room).await

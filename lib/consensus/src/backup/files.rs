@@ -253,11 +253,20 @@ impl BackupDir {
 
     /// Removes all files, the snapshots first.
     pub(super) fn clear(&mut self) -> io::Result<()> {
-        (self.snapshot, self.end, self.writer, self.log_bytes) = (None, None, None, 0);
-        for kind in [SNAPSHOT, ENTRIES] {
-            for name in self.disk.list()?.iter().filter(|name| name.starts_with(kind)) {
-                self.disk.remove(name)?;
-            }
+        self.snapshot = None;
+        self.remove_all(SNAPSHOT)?;
+        self.clear_entries()
+    }
+
+    /// Removes the entries, and keeps the snapshot.
+    pub(super) fn clear_entries(&mut self) -> io::Result<()> {
+        (self.end, self.writer, self.log_bytes) = (None, None, 0);
+        self.remove_all(ENTRIES)
+    }
+
+    fn remove_all(&self, kind: &str) -> io::Result<()> {
+        for name in self.disk.list()?.iter().filter(|name| name.starts_with(kind)) {
+            self.disk.remove(name)?;
         }
         self.disk.sync_names()
     }

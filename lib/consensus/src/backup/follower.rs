@@ -11,7 +11,8 @@
 //! * Entries are fetched only from a leader that has itself applied the backup's last entry.
 //!   Otherwise metadata that was rolled back would overwrite the last good backup.
 //! * If its disk is nearly full, the backup is deleted, but only after the leader has confirmed
-//!   that it has everything that the backup holds.
+//!   that it has everything that the backup holds. The backup of a sole voter is the only other
+//!   copy of its state, so it is kept, and continues whenever there is space.
 //!
 //! See `files` for the layout, and `placement` for which disks keep a backup.
 
@@ -117,6 +118,7 @@ pub struct BackupFollower {
     current_at: Option<Instant>,
     /// The earliest time for the next snapshot, and the backoff, which doubles with each failure.
     retry: Option<(Instant, Duration)>,
+    is_only_copy: bool,
 }
 
 impl BackupFollower {
@@ -130,7 +132,13 @@ impl BackupFollower {
             asked_at: None,
             current_at: None,
             retry: None,
+            is_only_copy: false,
         }
+    }
+
+    /// Sets whether a sole voter depends on this backup, so that it is kept on a full disk.
+    pub fn set_only_copy(&mut self, is_only_copy: bool) {
+        self.is_only_copy = is_only_copy;
     }
 
     /// Returns what operators and the leader see of it.
@@ -227,29 +235,20 @@ impl BackupFollower {
         Ok(BackupStep::Rest)
     }
 
-    /// Deletes the backup if its disk is nearly full. Otherwise starts the job that is due.
-    async fn check_space(&mut self, (state_bytes, kept_bytes): (u64, u64)) -> Result<(), Failure> {
+    /// Frees space if the disk is nearly full, and starts the job that is due.
+    async fn check_space(&mut self, space_bytes: (u64, u64)) -> Result<(), Failure> {
         let may_begin = self.retry.is_none_or(|(at, _)| Instant::now() >= at);
+        let is_only_copy = self.is_only_copy;
         let check = move |state: &mut BackupState, config: &BackupConfig| {
-            let BackupState { dir, job, scrubbed_ms } = state;
-            let kept_bytes = config.free_min_bytes + config.segment_bytes + kept_bytes;
-            let Some(surplus_bytes) = dir.disk.space()?.available.checked_sub(kept_bytes) else {
-                if dir.snapshot.is_some() || job.take().is_some() {
-                    tracing::warn!(
-                        dir = dir.disk.name(),
-                        "low on space: deleted the automatic backup until space is available again"
-                    );
-                    *job = None;
-                    dir.clear()?;
-                }
-                return Ok(false);
+            let has_space = match is_only_copy && state.dir.snapshot.is_some() {
+                true => state.make_space_for_renewal(config, space_bytes.0)?,
+                false => state.clear_if_nearly_full(config, space_bytes)?,
             };
 
+            let BackupState { dir, job, scrubbed_ms } = state;
             let whole = dir.snapshot.as_ref().filter(|_| dir.is_whole());
             let is_due =
                 whole.is_none_or(|it| dir.log_bytes > config.segment_bytes.max(it.bytes / 10));
-            // Require one extra segment, so that the new snapshot is not deleted immediately.
-            let has_space = surplus_bytes >= state_bytes + config.segment_bytes;
             let scrub_age = Duration::from_millis(clock::now_ms().abs_diff(*scrubbed_ms));
             match whole {
                 _ if job.is_some() => return Ok(true),
@@ -316,7 +315,10 @@ impl BackupFollower {
         } else {
             ProtectionState::Failed
         });
-        if has_no_space && let Some(state) = &mut self.state {
+        if has_no_space
+            && !self.is_only_copy
+            && let Some(state) = &mut self.state
+        {
             // The next step finds the disk full, and removes the files.
             state.dir.end = None;
         }
@@ -355,6 +357,50 @@ impl BackupState {
         let noted = Marker::read(&*config.disk, SCRUB_DONE)?.unwrap_or_default().numbers[0];
         let scrubbed_ms = dir.snapshot.as_ref().map_or(0, |it| it.taken_ms).max(noted);
         Ok(Self { dir, job: None, scrubbed_ms })
+    }
+
+    /// Deletes the backup if its disk is nearly full. Returns whether a new snapshot fits.
+    fn clear_if_nearly_full(
+        &mut self,
+        config: &BackupConfig,
+        (state_bytes, kept_bytes): (u64, u64),
+    ) -> std::io::Result<bool> {
+        let kept_bytes = config.free_min_bytes + config.segment_bytes + kept_bytes;
+        let surplus_bytes = self.dir.disk.space()?.available.checked_sub(kept_bytes);
+        if surplus_bytes.is_none() && (self.job.take().is_some() || self.dir.snapshot.is_some()) {
+            tracing::warn!(
+                dir = self.dir.disk.name(),
+                "low on space: deleted the automatic backup until space is available again"
+            );
+            self.dir.clear()?;
+        }
+        // Require one extra segment, so that the new snapshot is not deleted immediately.
+        Ok(surplus_bytes.is_some_and(|bytes| bytes >= state_bytes + config.segment_bytes))
+    }
+
+    /// Returns whether a new snapshot fits beside the current one, which is always kept.
+    fn make_space_for_renewal(
+        &mut self,
+        config: &BackupConfig,
+        state_bytes: u64,
+    ) -> std::io::Result<bool> {
+        let available = self.dir.disk.space()?.available;
+        let is_renewing =
+            matches!(self.job, Some(BackupJob::Fetching { .. } | BackupJob::Reading(_, Some(_))));
+        if is_renewing && available < config.free_min_bytes {
+            self.abandon_job()?;
+        }
+
+        // Without a renewal, the entries would grow until they fill the disk. Once they are larger
+        // than a snapshot, they give way to one.
+        let (needed, log_bytes) = (config.free_min_bytes + state_bytes, self.dir.log_bytes);
+        if self.job.is_none()
+            && log_bytes > state_bytes.max(config.segment_bytes)
+            && (available..=available + log_bytes).contains(&needed)
+        {
+            self.dir.clear_entries()?;
+        }
+        Ok(self.dir.disk.space()?.available >= needed)
     }
 
     fn abandon_job(&mut self) -> std::io::Result<()> {

@@ -422,6 +422,47 @@ async fn short_space_gives_up_the_backup_before_any_command_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_only_backup_survives_a_full_disk_and_does_not_fill_it() {
+    const STATE_BYTES: u64 = 500_000;
+    let (disk, other) = (SimulatedDisk::new(DISK_BYTES), SimulatedDisk::new(DISK_BYTES));
+    other.directory(BACKUP).create().unwrap();
+    let mut follower = follower(&other, &config(&disk));
+    follower.set_only_copy(true);
+
+    let work = async move |group: Group<Registers>| {
+        let mut catch_up = async || {
+            while follower.step(&group, (STATE_BYTES, 0)).await == Ok(BackupStep::More) {}
+            follower.status().state
+        };
+        let leave_free = |bytes: u64| {
+            let space = other.space().unwrap();
+            other.set_capacity(space.capacity - space.available + bytes);
+        };
+        add_ballast(&group).await;
+        assert_eq!(catch_up().await, ProtectionState::On);
+        let first = snapshot(&other).unwrap();
+
+        leave_free(0);
+        assert_eq!(catch_up().await, ProtectionState::On);
+        set(&group, 0).await;
+        catch_up().await;
+        assert_eq!(snapshot(&other).as_ref(), Some(&first));
+
+        // A second snapshot never fits beside the entries, which add up to twice the free space.
+        leave_free((1 << 20) + STATE_BYTES + 100_000);
+        for _ in 0..9 {
+            add_ballast(&group).await;
+            tokio::time::sleep(3 * BACKUP_INTERVAL).await;
+            catch_up().await;
+            assert!(snapshot(&other).is_some() && other.space().unwrap().available > 500_000);
+        }
+        assert_eq!(catch_up().await, ProtectionState::On);
+        assert_ne!(snapshot(&other), Some(first));
+    };
+    run(&disk, config(&disk), work).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_state_that_cannot_be_rebuilt_is_kept_and_ends_no_second_process() {
     let healthy = filled().await;
     let stop = async |group: Group<Registers>| group.shutdown().await;

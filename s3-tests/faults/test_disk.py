@@ -3,7 +3,6 @@
 import contextlib
 import os
 import re
-import shutil
 import subprocess
 
 import botocore.exceptions
@@ -12,7 +11,7 @@ import pytest
 from harness.admin import problems
 from harness.clients import body_of, client_of, keys_of, pattern, set_versioning
 from harness.damage import find_on_disk, flip, read_outcome
-from harness.disks import small_disk
+from harness.disks import free_bytes, on_each_file_system, small_disk
 from harness.iam import with_alt
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import (
@@ -29,8 +28,9 @@ MIB = 1 << 20
 
 
 @pytest.mark.slow
-def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
-    with small_disk(tmp_path / "disk", 512 * MIB) as disk:
+@on_each_file_system
+def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path, file_system):
+    with small_disk(tmp_path / "disk", 512 * MIB, file_system) as disk:
         sizes = merged(
             SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}}
         )
@@ -79,8 +79,12 @@ def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
 
 
 @pytest.mark.parametrize("uploads", [1, pytest.param(24, marks=pytest.mark.slow)])
-def test_declared_bytes_take_no_space(make_server, tmp_path, uploads):
-    with small_disk(tmp_path / "disk", 1024 * MIB) as disk, contextlib.ExitStack() as connections:
+@on_each_file_system
+def test_declared_bytes_take_no_space(make_server, tmp_path, uploads, file_system):
+    with (
+        small_disk(tmp_path / "disk", 1024 * MIB, file_system) as disk,
+        contextlib.ExitStack() as connections,
+    ):
         server = with_alt(make_server(directory=disk / "server").start())
         alt = client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY)
         alt.create_bucket(Bucket="other")
@@ -130,6 +134,8 @@ def fill_up(directory):
     """Fills the rest of the disk."""
     with open(directory / "filler", "ab", buffering=0) as file:
         for size in (MIB, 4096):
+            # Btrfs has more space after a commit.
+            free_bytes(directory)
             with contextlib.suppress(OSError):
                 while True:
                     file.write(bytes(size))
@@ -150,8 +156,9 @@ def start_on_full_disk(server):
 
 
 @pytest.mark.parametrize("end", ["stop", "kill"])
-def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
-    with small_disk(tmp_path / "disk", 256 * MIB) as disk:
+@on_each_file_system
+def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end, file_system):
+    with small_disk(tmp_path / "disk", 256 * MIB, file_system) as disk:
         sizes = merged(
             SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}}
         )
@@ -173,18 +180,17 @@ def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
             for key, body in bodies.items():
                 assert body_of(s3, "box", key) == body
 
-            free = shutil.disk_usage(disk).free
+            free = free_bytes(disk)
             for key in list(bodies)[:10]:
                 s3.delete_object(Bucket="box", Key=key)
                 del bodies[key]
-            wait_until(
-                "the space of deleted keys", lambda: shutil.disk_usage(disk).free > free + 5 * MIB
-            )
+            wait_until("the space of deleted keys", lambda: free_bytes(disk) > free + 5 * MIB)
             getattr(server, end)()
 
 
-def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
-    with small_disk(tmp_path / "disk", 256 * MIB) as disk:
+@on_each_file_system
+def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path, file_system):
+    with small_disk(tmp_path / "disk", 256 * MIB, file_system) as disk:
         days = {"om": {"lifecycle_day": "1s"}}
         server = make_server(merged(SMALL_SIZES, days), directory=disk / "server")
         server.log_path, server.out_path = tmp_path / "server.log", tmp_path / "server.out"
@@ -216,10 +222,11 @@ def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
 
 
 @pytest.mark.slow
+@on_each_file_system
 def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
-    make_server, tmp_path
+    make_server, tmp_path, file_system
 ):
-    with small_disk(tmp_path / "disk", 500 * MIB) as disk:
+    with small_disk(tmp_path / "disk", 500 * MIB, file_system) as disk:
         server = make_server(directory=disk / "server").start()
         # A refusal that takes longer would look like a server that hangs.
         s3 = client_of(server, read_timeout=10)

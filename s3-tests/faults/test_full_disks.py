@@ -10,7 +10,7 @@ import pytest
 from harness.admin import admin
 from harness.clients import client_of, pattern
 from harness.disk_set import CLIENT_ERRORS, check
-from harness.disks import small_disk
+from harness.disks import on_each_file_system, small_disk
 
 MIB = 1 << 20
 
@@ -18,12 +18,15 @@ MIB = 1 << 20
 @pytest.mark.slow
 @pytest.mark.parametrize("coding", ["off", "auto"])
 @pytest.mark.parametrize("size", [300_000, 3 * MIB])
+@on_each_file_system
 def test_two_large_disks_take_nothing_beside_four_full_ones(
-    make_disk_server, tmp_path, coding, size
+    make_disk_server, tmp_path, coding, size, file_system
 ):
     with contextlib.ExitStack() as stack:
-        sizes = enumerate(["64m"] * 4 + ["1g"] * 2)
-        disks = [stack.enter_context(small_disk(tmp_path / f"d{n}", it)) for n, it in sizes]
+        sizes = enumerate([64 * MIB] * 4 + [1024 * MIB] * 2)
+        disks = [
+            stack.enter_context(small_disk(tmp_path / f"d{n}", it, file_system)) for n, it in sizes
+        ]
         config = {"metadata_dirs": [str(tmp_path / f"meta{number}") for number in range(3)]}
         server = make_disk_server(disks, config=config).start()
         stack.callback(server.end)

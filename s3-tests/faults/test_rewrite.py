@@ -1,4 +1,4 @@
-"""On a file system that cannot punch holes, the space of deleted objects still comes back."""
+"""The space of deleted objects comes back on exFAT, which cannot punch holes, and on Btrfs."""
 
 import contextlib
 import os
@@ -11,6 +11,7 @@ import pytest
 
 from harness.admin import admin, is_healthy, problems
 from harness.clients import body_of, client_of, pattern
+from harness.disks import small_disk
 from harness.server import binary
 from harness.waiting import wait_until
 
@@ -29,8 +30,18 @@ def umask():
 
 
 @pytest.fixture
-def disk(tmp_path, disk_mib, umask):
-    """Mounts exFAT, the usual file system of USB disks, from a loop device."""
+def file_system():
+    return "exfat"
+
+
+@pytest.fixture
+def disk(tmp_path, disk_mib, umask, file_system):
+    """Mounts a loop device. exFAT is the usual file system of USB disks."""
+    if file_system != "exfat":
+        with small_disk(tmp_path / file_system, disk_mib * MIB, file_system) as directory:
+            yield directory
+        return
+
     if not (shutil.which("mkfs.exfat") and shutil.which("mount.exfat-fuse")):
         assert "CI" not in os.environ, "install the system's packages exfatprogs and exfat-fuse"
         pytest.skip("exFAT comes from the system's packages exfatprogs and exfat-fuse")
@@ -68,7 +79,8 @@ def used_mib(disk):
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("disk_mib", [1024])
-def test_overwrites_do_not_fill_the_disk(make_disk_server, disk):
+@pytest.mark.parametrize("file_system", ["exfat", "btrfs"])
+def test_overwrites_do_not_fill_the_disk(make_disk_server, disk, file_system):
     server = server_on(make_disk_server, disk).start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
@@ -103,10 +115,11 @@ def test_overwrites_do_not_fill_the_disk(make_disk_server, disk):
 
     wait_until("the space", lambda: used_mib(disk) < 100, DEADLINE_S)
     print(f"120 overwrites of 10 MiB: at most {peak} MiB used, {used_mib(disk)} MiB in the end")
-    assert "cannot punch holes" in admin(server, "status", "--verbose") and is_healthy(server)
+    is_reported = "cannot punch holes" in admin(server, "status", "--verbose")
+    assert is_reported == (file_system == "exfat") and is_healthy(server)
     doctor = [binary(), "doctor", "--config", server.config_path]
     found = subprocess.run(doctor, capture_output=True, text=True, cwd=server.directory).stdout
-    assert "cannot punch holes" in found, found
+    assert ("cannot punch holes" in found) == is_reported, found
 
     server.kill()
     s3 = client_of(server.start())
@@ -118,7 +131,8 @@ def test_overwrites_do_not_fill_the_disk(make_disk_server, disk):
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_full_disk_names_the_cause_and_recovers(make_disk_server, disk):
+@pytest.mark.parametrize("file_system", ["exfat", "btrfs"])
+def test_a_full_disk_names_the_cause_and_recovers(make_disk_server, disk, file_system):
     server = server_on(make_disk_server, disk).start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
@@ -127,7 +141,8 @@ def test_a_full_disk_names_the_cause_and_recovers(make_disk_server, disk):
         for number in range(300):
             s3.put_object(Bucket="box", Key=f"{number}", Body=body)
             stored.append(f"{number}")
-    wait_until("the cause", lambda: any("punch holes" in p["what"] for p in problems(server)))
+    cause = "punch holes" if file_system == "exfat" else "full"
+    wait_until("the cause", lambda: any(cause in p["what"] for p in problems(server)))
 
     kept = stored[::4]
     for key in set(stored) - set(kept):

@@ -16,7 +16,7 @@ from harness.admin import admin, is_healthy
 from harness.clients import body_of, error_of, keys_of, pattern, put, refusal, set_versioning
 from harness.damage import find_on_disk, flip
 from harness.disk_set import DEADLINE_S
-from harness.disks import small_disk
+from harness.disks import on_each_file_system, small_disk
 from harness.iam import DENIED, OK, Caller, allow, deny, document, outcome, s3_arn
 from harness.replicas import listing
 from harness.server import SMALL_SIZES, binary, merged, repetitions
@@ -185,8 +185,11 @@ def test_an_account_cannot_take_snapshots_without_end(root):
     last.call("create", "a")
 
 
-def test_a_full_disk_costs_no_snapshot_and_deleting_one_makes_room(make_server, tmp_path):
-    with small_disk(tmp_path / "disk", 256 * MIB) as disk:
+@on_each_file_system
+def test_a_full_disk_costs_no_snapshot_and_deleting_one_makes_room(
+    make_server, tmp_path, file_system
+):
+    with small_disk(tmp_path / "disk", 256 * MIB, file_system) as disk:
         config = merged(SMALL_SIZES, {"datanode": {"reserve": "8MiB"}})
         server = make_server(config, directory=disk / "server")
         server.log_path, server.out_path = tmp_path / "server.log", tmp_path / "server.out"
@@ -195,11 +198,11 @@ def test_a_full_disk_costs_no_snapshot_and_deleting_one_makes_room(make_server, 
         snapshots.call("schedule", every=86400, keep=1)
         (scheduled,) = snapshots.names()
         link, body = snapshots.link(scheduled), pattern(4 * MIB, seed=1)
-        for number in range(16):
+        # Writes resume at 64 MiB of free space, after the reserves were refilled.
+        for number in range(20):
             put(s3, "box", f"old{number}", body)
         snapshots.call("create", "hoard")
 
-        # Only the first rejection is certain, because the server then deletes its backup for space.
         error = error_of(lambda: [put(s3, "box", f"new{at}", body) for at in range(64)])
         assert error["ResponseMetadata"]["HTTPStatusCode"] == 503
         assert "hoard" in error["Error"]["Message"]
@@ -208,7 +211,7 @@ def test_a_full_disk_costs_no_snapshot_and_deleting_one_makes_room(make_server, 
         fill_up(disk)
         for key in ["k", *keys_of(s3, "box", Prefix="old")]:
             s3.delete_object(Bucket="box", Key=key)
-        assert (snapshots.names(), snapshots.held_bytes()) == ([scheduled, "hoard"], 65 * MIB)
+        assert (snapshots.names(), snapshots.held_bytes()) == ([scheduled, "hoard"], 81 * MIB)
         assert snapshots.request("GET", "old0", snapshotName="hoard").body == body
         assert refusal(put, s3, "box", "more", body)[0] == 503
 

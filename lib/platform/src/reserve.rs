@@ -200,8 +200,8 @@ pub fn spare_bytes(disk: &dyn DiskIo) -> u64 {
     pool_of(disk).iter().map(|reserve| reserve.upper_half_left()).sum()
 }
 
-/// Runs `write` on a file of `disk`. While a copy-on-write file system has no space for it, releases
-/// reserved space and runs it again. Blocks until the file system has freed that space.
+/// Runs `write` on a file of `disk`. While a copy-on-write file system has no space for it,
+/// releases reserved space and runs it again. Blocks until the file system has freed that space.
 ///
 /// `write` must be idempotent, and **must not sync**.
 pub fn with_reserve<T>(
@@ -266,6 +266,7 @@ mod tests {
     }
 
     fn reserve_in(disk: &SimulatedDisk, directory: &str) -> Arc<Reserve> {
+        disk.directory(directory).create().unwrap();
         let disk: Arc<dyn DiskIo> = Arc::new(disk.directory(directory));
         let reserve = Reserve::open(&disk, "reserve", 8 * MIB).unwrap();
         reserve.refill(0).unwrap();

@@ -145,7 +145,8 @@ def test_a_disk_that_is_filled_again_and_again_serves_reads_and_deletions(
         merge_extents(server)
         server.start()
 
-    for end in ["kill", "stop", "kill"]:
+    # Each fill takes a part of the reserves, and a relocation needs what is left of them.
+    for end in ["kill"] if has_shared_extents else ["kill", "stop", "kill"]:
         for key in list(bodies)[:3]:
             fill_up(disk)
             client_of(server).delete_object(Bucket="box", Key=key)

@@ -1,10 +1,10 @@
 //! Finds the drives below a directory, through partitions, logical volumes, encryption and arrays.
 //!
 //! It reads Linux's sysfs. Other systems, a simulated machine and a file system without a device have
-//! no drives.
+//! no drives. `/dev` is not needed, because containers and systemd's `PrivateDevices` hide it.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -24,25 +24,51 @@ struct Mount {
     /// What is mounted: a device such as `/dev/sda1`, or a ZFS dataset such as `tank/data`.
     source: String,
     file_system: String,
+    /// The number of the whole file system. Files in a Btrfs subvolume report another one.
+    device: u64,
 }
 
 impl Mount {
-    /// Finds the mount that holds a canonical path. `table` has the format of `/proc/self/mounts`.
+    /// Finds the mount that holds a canonical path. `table` has the format of
+    /// `/proc/self/mountinfo`.
     fn find(table: &str, path: &Path) -> Option<Self> {
         let parse = |line: &str| {
             let mut fields = line.split(' ').map(|field| field.replace(r"\040", " "));
-            let (source, point, file_system) = (fields.next()?, fields.next()?, fields.next()?);
-            path.starts_with(&point).then_some(Self { point, source, file_system })
+            let (device, point) = (parse_device(&fields.nth(2)?)?, fields.nth(1)?);
+            fields.find(|field| field == "-")?;
+            let (file_system, source) = (fields.next()?, fields.next()?);
+            path.starts_with(&point).then_some(Self { point, source, file_system, device })
         };
         table.lines().filter_map(parse).max_by_key(|mount| mount.point.len())
     }
 
-    /// Returns a number that identifies the pool, if this is a ZFS dataset. Each dataset has its
-    /// own device number, although all datasets of a pool are stored on the same drives.
-    fn zfs_pool(&self) -> Option<u64> {
-        let pool = self.source.split('/').next()?;
-        (self.file_system == "zfs").then(|| xxh3_64(pool.as_bytes()))
+    /// Returns a number that identifies the pool, if this is ZFS or Btrfs. Each dataset or
+    /// subvolume has its own device number, although all of them share their drives and space.
+    fn pool(&self) -> Option<u64> {
+        match self.file_system.as_str() {
+            "zfs" => Some(xxh3_64(self.source.split('/').next()?.as_bytes())),
+            "btrfs" => Some(self.device),
+            _ => None,
+        }
     }
+
+    /// Returns the directory in sysfs of the block device that is mounted.
+    fn source_entry(&self) -> Option<PathBuf> {
+        let name = self.source.strip_prefix("/dev/")?;
+        match fs::metadata(&self.source) {
+            Ok(node) if node.file_type().is_block_device() => device_entry(node.rdev()),
+            _ => entry_named("/sys/class/block".as_ref(), name),
+        }
+    }
+}
+
+/// Returns an id that all processes and containers of this machine share until it reboots. `None`
+/// if the system has none. A virtual machine has its own, whatever its host is.
+pub fn machine_id() -> Option<String> {
+    if Machine::current().hardware().is_some() {
+        return None;
+    }
+    Some(kernel_text("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
 /// Describes the hardware that holds a directory. It blocks.
@@ -54,31 +80,58 @@ pub fn describe(dir: &Path) -> Drive {
     Drive { mount_point, ..describe_entries(&entries_of(dir).unwrap_or_default()) }
 }
 
-/// Returns the number of the first drive below a path, or else that of its ZFS pool or its file
-/// system.
-#[allow(clippy::unnecessary_cast, reason = "systems differ in the type of a device")]
+/// Returns the number of the first drive below a path, or else that of its pool or its file system.
 pub(crate) fn number(path: &Path) -> io::Result<u64> {
-    if let Some(pool) = mount_of(path).and_then(|mount| mount.zfs_pool()) {
-        return Ok(pool);
-    }
+    let of_drive = entries_of(path)?.first().and_then(|entry| parse_device(&text(entry, "dev")?));
+    Ok(of_drive.or_else(|| pool_number(path)).unwrap_or(path.metadata()?.dev()))
+}
 
-    let of_entry = |entry: &PathBuf| {
-        let number = text(entry, "dev")?;
-        let (major, minor) = number.split_once(':')?;
-        Some(makedev(major.parse().ok()?, minor.parse().ok()?) as u64)
-    };
-    Ok(entries_of(path)?.first().and_then(of_entry).unwrap_or(path.metadata()?.dev()))
+/// Returns a number that all datasets of a ZFS pool share, or all subvolumes of a Btrfs file system.
+pub(crate) fn pool_number(path: &Path) -> Option<u64> {
+    mount_of(path)?.pool()
+}
+
+/// Parses `MAJOR:MINOR`.
+#[allow(clippy::unnecessary_cast, reason = "systems differ in the type of a device")]
+fn parse_device(text: &str) -> Option<u64> {
+    let (major, minor) = text.split_once(':')?;
+    Some(makedev(major.parse().ok()?, minor.parse().ok()?) as u64)
 }
 
 /// Returns the directories in sysfs of the drives below a path.
 fn entries_of(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    let mut device = path.metadata()?.dev();
+    let device = path.metadata()?.dev();
     // Btrfs and FUSE have a number of their own, but their mounts name a device.
-    if device_numbers(device).0 == 0 {
-        let source = mount_of(path).map(|mount| mount.source).filter(|it| it.starts_with("/dev/"));
-        device = source.and_then(|it| fs::metadata(it).ok()).map_or(device, |it| it.rdev());
-    }
-    Ok(device_entry(device).map(|entry| lowest(&entry, DEPTH_MAX)).unwrap_or_default())
+    let entries = match device_numbers(device).0 {
+        0 => {
+            let source = mount_of(path).and_then(|mount| mount.source_entry());
+            source.map(|it| with_btrfs_members("/sys/fs/btrfs".as_ref(), it)).unwrap_or_default()
+        }
+        _ => Vec::from_iter(device_entry(device)),
+    };
+    Ok(entries.iter().flat_map(|entry| lowest(entry, DEPTH_MAX)).collect())
+}
+
+/// Finds a block device among those in `all` by its path below `/dev`, such as `sda1` or
+/// `mapper/data`.
+fn entry_named(all: &Path, name: &str) -> Option<PathBuf> {
+    children(all).find(|entry| match name.strip_prefix("mapper/") {
+        Some(mapped) => text(entry, "dm/name").is_some_and(|it| it == mapped),
+        None => entry.file_name().is_some_and(|it| it == name),
+    })
+}
+
+/// Returns all devices of the Btrfs file system that uses `entry`, of which a mount names only one.
+/// If none of `file_systems` uses it, returns `entry` alone.
+fn with_btrfs_members(file_systems: &Path, entry: PathBuf) -> Vec<PathBuf> {
+    let real = entry.canonicalize().ok();
+    let mut all = children(file_systems).map(|it| Vec::from_iter(children(&it.join("devices"))));
+    let own = all.find(|members| members.iter().any(|it| it.canonicalize().ok() == real));
+    own.unwrap_or_else(|| vec![entry])
+}
+
+fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|child| child.path())
 }
 
 fn lowest(entry: &Path, depth: u32) -> BTreeSet<PathBuf> {
@@ -88,8 +141,8 @@ fn lowest(entry: &Path, depth: u32) -> BTreeSet<PathBuf> {
     if entry.join("partition").exists() {
         entry.pop();
     }
-    let below = fs::read_dir(entry.join("slaves")).into_iter().flatten().flatten();
-    let below = BTreeSet::from_iter(below.flat_map(|it| lowest(&it.path(), depth - 1)));
+    let below = children(&entry.join("slaves"));
+    let below = BTreeSet::from_iter(below.flat_map(|it| lowest(&it, depth - 1)));
     if below.is_empty() { [entry].into() } else { below }
 }
 
@@ -111,7 +164,7 @@ fn describe_entries(entries: &BTreeSet<PathBuf>) -> Drive {
 
 /// Returns the mount of the file system that holds a path.
 fn mount_of(path: &Path) -> Option<Mount> {
-    let (real, table) = (path.canonicalize().ok()?, kernel_text("/proc/self/mounts")?);
+    let (real, table) = (path.canonicalize().ok()?, kernel_text("/proc/self/mountinfo")?);
     Mount::find(&table, &real)
 }
 
@@ -129,14 +182,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn datasets_of_one_zfs_pool_count_as_one_drive() {
-        let table = "/dev/sda1 / ext4 rw 0 0\n\
-                     tank /tank zfs rw 0 0\n\
-                     tank/a /tank/a zfs rw 0 0\n\
-                     tank/b/c /mnt/disk\\0402 zfs rw 0 0\n\
-                     tank2/a /mnt/other zfs rw 0 0\n\
-                     /dev/sdb1 /tank/xfs xfs rw 0 0\n";
-        let pool = |path: &str| Mount::find(table, Path::new(path)).unwrap().zfs_pool();
+    fn datasets_and_subvolumes_belong_to_their_pool() {
+        let table = "1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
+                     2 1 0:30 / /tank rw - zfs tank rw\n\
+                     3 2 0:31 / /tank/a rw - zfs tank/a rw\n\
+                     4 1 0:32 / /mnt/disk\\0402 rw shared:2 master:1 - zfs tank/b/c rw\n\
+                     5 1 0:33 / /mnt/other rw - zfs tank2/a rw\n\
+                     6 2 8:17 / /tank/xfs rw - xfs /dev/sdb1 rw\n\
+                     7 1 0:40 /one /mnt/one rw - btrfs /dev/root rw\n\
+                     8 1 0:40 /two /mnt/two rw - btrfs /dev/root rw\n";
+        let pool = |path: &str| Mount::find(table, Path::new(path)).unwrap().pool();
 
         let tank = pool("/tank/data").unwrap();
         assert_eq!(pool("/tank/a/data"), Some(tank));
@@ -144,6 +199,7 @@ mod tests {
         assert_ne!(pool("/mnt/other").unwrap(), tank);
         assert_eq!(pool("/tank/xfs/data"), None);
         assert_eq!(pool("/srv"), None);
+        assert_eq!([pool("/mnt/one"), pool("/mnt/two/data")], [parse_device("0:40"); 2]);
     }
 
     #[test]
@@ -160,6 +216,7 @@ mod tests {
             ("sda/device/model", b"WDC WD40EFRX  \n"),
             ("sda/device/vpd_pg80", b"\0\x80\0\x30   WD-77\0"),
             ("nvme0n1/device/serial", b"S4EV \n"),
+            ("dm-2/dm/name", b"crypt\n"),
         ] {
             fs::write(path(name), content).unwrap();
         }
@@ -169,6 +226,8 @@ mod tests {
             ("dm-2/slaves/dm-1", "dm-1"),
             ("md0/slaves/dm-0", "dm-0"),
             ("md0/slaves/nvme0n1", "nvme0n1"),
+            ("btrfs/uuid/devices/dm-2", "dm-2"),
+            ("btrfs/uuid/devices/nvme0n1", "nvme0n1"),
         ] {
             std::os::unix::fs::symlink(path(lower), path(upper)).unwrap();
         }
@@ -178,5 +237,11 @@ mod tests {
         assert_eq!(of("dm-2"), of("dm-0"));
         assert_eq!(of("md0").serial, "S4EV, WD-77");
         assert_eq!(of("absent"), Drive::default());
+
+        let named = |name| entry_named(sys.path(), name);
+        assert_eq!([named("mapper/crypt"), named("dm-2")], [(); 2].map(|()| Some(path("dm-2"))));
+        assert_eq!(named("root"), None);
+        assert_eq!(with_btrfs_members(&path("btrfs"), path("dm-2")).len(), 2);
+        assert_eq!(with_btrfs_members(&path("btrfs"), path("md0")), [path("md0")]);
     }
 }

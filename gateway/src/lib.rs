@@ -50,6 +50,7 @@ mod proxies;
 mod routes;
 mod server;
 mod service;
+mod stop_check;
 #[cfg(test)]
 mod tests;
 mod web_token;
@@ -67,4 +68,5 @@ pub use protocol::bucket_config::lifecycle::read_file as read_lifecycle_file;
 pub use protocol::fuzz::is_valid_document;
 pub use protocol::object::encoded_word::decode as decode_encoded_words;
 pub use proxies::TrustedProxies;
+pub use stop_check::StopCheck;
 pub use web_token::{WebToken, WebTokenError, WebTokenVerifier};

@@ -17,7 +17,7 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
-use admin::Readiness;
+use admin::{AlertLog, Readiness, StopCheck};
 use anyhow::{Context, anyhow};
 use futures_util::future::LocalBoxFuture;
 use gateway::{ConsoleLocation, Gateway, GatewayConfig};
@@ -75,6 +75,7 @@ pub struct Node {
     endpoints: Endpoints,
     certificates: Certificates,
     readiness: Readiness,
+    stop_check: Arc<StopCheck>,
     /// Counts wrong signatures for S3 and the admin API together.
     throttle: Arc<Throttle>,
     web_identity: Arc<WebIdentity>,
@@ -158,6 +159,7 @@ impl Node {
 
         // Opening the roles may take long, so the admin port and the console start first.
         let readiness = Readiness::waiting("the roles of this process");
+        let stop_check = StopCheck::new(config.advertise.clone());
         let api = AdminApi::default();
         api.set_importing(config.is_importing);
         let s3_during_import = listeners.s3.as_ref().filter(|_| config.is_importing);
@@ -167,7 +169,13 @@ impl Node {
         let admin_task = task::spawn(serve_admin(
             listeners.admin,
             certificates.admin.clone(),
-            admin_port::router(&config, readiness.clone(), metrics.clone(), api.clone())?,
+            admin_port::router(
+                &config,
+                readiness.clone(),
+                metrics.clone(),
+                stop_check.clone(),
+                api.clone(),
+            )?,
             stopping.clone().cancelled_owned(),
         ));
 
@@ -189,14 +197,21 @@ impl Node {
             task::spawn(serve_admin(listener, certificates.console.clone(), router, closed))
         });
 
-        let tls = certificates.internal.clone();
+        let alert_log = Arc::new(AlertLog::default());
         let urls =
             (config.advertise.is_some() && config.has_role(Role::Gateway)).then(|| NodeUrls {
                 s3: config.public_url(&endpoints.s3, false),
                 admin: config.public_url(&endpoints.admin, true),
             });
-        let context =
-            RoleContext { config: &config, keys: &keys, tls, workers, readiness: &readiness, urls };
+        let context = RoleContext {
+            config: &config,
+            keys: &keys,
+            certificates: &certificates,
+            alert_log: alert_log.clone(),
+            workers,
+            readiness: &readiness,
+            urls,
+        };
         let roles = Roles::start(context, discovered, gateway.clone(), &stopping).await?;
 
         let root =
@@ -222,6 +237,7 @@ impl Node {
             endpoints,
             certificates,
             readiness,
+            stop_check,
             throttle: Arc::default(),
             web_identity,
             backups: Arc::new(roles.backups()),
@@ -245,10 +261,12 @@ impl Node {
         };
         let admin_context = node.admin_context()?;
         node.api_context = Arc::downgrade(&admin_context);
+        admin_context.set_alert_log(alert_log.clone());
+        node.stop_check.set_context(&admin_context);
         metrics.set_context(admin_context.clone());
         if node.config.has_role(Role::Om) {
             let (roles, source) = (&node.roles, node.config.display_name());
-            let alerts = Alerts::new(roles.om.clone(), admin_context.clone(), source);
+            let alerts = Alerts::new(roles.om.clone(), admin_context.clone(), alert_log, source);
             node.workers.push(roles.workers.start(&roles.supervisor, alerts));
         }
         if node.config.has_role(Role::Admin) {
@@ -329,6 +347,7 @@ impl Node {
             throttle: self.throttle.clone(),
             web_tokens: Some(self.web_identity.clone()),
             console: self.console_location.clone(),
+            stop_check: Some(Arc::new(s3::SharedStopCheck(self.stop_check.clone()))),
             ..GatewayConfig::default()
         };
         s3::open_gateway(config, &keys.key, root, roles, readiness, shared).await.map(Some)

@@ -11,12 +11,11 @@
 
 use std::sync::Arc;
 
-use admin::{Gateways, Readiness};
+use admin::{AlertLog, Gateways, Readiness};
 use anyhow::{Context, bail};
 use platform::task::AbortOnDropHandle;
 use platform::worker::Workers;
 use rpc::failover::{OmClient, ScmClient};
-use rpc::http::tls::Tls;
 use rpc::http::{self, GatewayStub, NodeStub, Transport as Stubs, TransportConfig};
 use rpc::router::OmRouter;
 use rpc::service::{Datanodes, GatewayService, NodeService};
@@ -34,6 +33,7 @@ use crate::context::Links;
 use crate::disks::discovery::DiscoveredDisks;
 use crate::error::SetupError;
 use crate::identity::rotation::NodeKeys;
+use crate::identity::tls::Certificates;
 use crate::recovery::backup::LocalBackups;
 use crate::replicas::Groups;
 use crate::replicas::group::Voters;
@@ -47,8 +47,8 @@ use crate::worker_report::WorkerReport;
 pub(crate) struct RoleContext<'a> {
     pub(crate) config: &'a Config,
     pub(crate) keys: &'a Arc<NodeKeys>,
-    /// Certificates, if the nodes use TLS.
-    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) certificates: &'a Certificates,
+    pub(crate) alert_log: Arc<AlertLog>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) readiness: &'a Readiness,
     pub(crate) urls: Option<NodeUrls>,
@@ -77,7 +77,9 @@ impl Roles {
         gateway: Arc<dyn GatewayService>,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
-        let RoleContext { config, keys, tls, workers, readiness, urls } = &context;
+        let RoleContext { config, keys, certificates, alert_log, workers, readiness, urls } =
+            &context;
+        let tls = &certificates.internal;
         let cluster_key = keys.key.clone();
         let nodes = OtherNodes::of(config, &keys.node, &cluster_key, tls.clone());
         let surveys = ask_other_nodes(nodes.as_deref()).await.context(SetupError)?;
@@ -108,7 +110,13 @@ impl Roles {
         let (reported, rack) = (supervisor.clone(), config.node.rack.clone());
         let data_disks = Some(config.data_disk_count());
         let (started_ms, urls) = (Some(wire::clock::now_ms()), urls.clone());
+        let machine = platform::drive::machine_id();
+        let (certificates, alert_log) = (Certificates::clone(certificates), alert_log.clone());
         let hardware = move || NodeHardware {
+            machine: machine.clone(),
+            devices: reported.node.disks.devices(),
+            certificates: certificates.validity(),
+            alerts: alert_log.attempts(),
             data_disks,
             started_ms,
             urls: urls.clone(),

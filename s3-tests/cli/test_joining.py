@@ -42,7 +42,7 @@ def test_a_server_becomes_a_cluster_and_is_not_needed_then(hosts, disks):
     token = first.start().token()
     for other in (second, third):
         other.start(f"--join {token}")
-    first.sees("ferrozone status", "Tolerates 1 node failure\n")
+    first.sees("ferrozone status", "Tolerates 1 stopped node, but no")
     for name in ("cluster-node.json", "cluster.json", "credentials.json"):
         assert (second.home / "data" / name).stat().st_mode & 0o077 == 0
 

@@ -18,6 +18,7 @@ from harness.waiting import wait_until
 pytestmark = pytest.mark.timeout(600)
 
 INTERNALS = re.compile(r"\b(om|scm|voters?|containers?|datanodes?|term)\b", re.I)
+SAFE_ON_MACHINES = ("Healthy", "Tolerates 1 node failure\n")
 UNITS = {f"{prefix}iB": 1024**power for power, prefix in enumerate("KMGTP", 1)}
 
 
@@ -126,7 +127,7 @@ def site(tmp_path):
         token = json.loads(first("ferrozone cluster token --json"))["token"]
         for name in ("node2", "node3"):
             network[name].launch(f"{line} --advertise {name} --join {token}").banner()
-        first.sees("ferrozone status", *SAFE)
+        first.sees("ferrozone status", *SAFE_ON_MACHINES)
         first("ferrozone mb s3://box; head -c 8M /dev/urandom | ferrozone cp - s3://box/a")
 
         with network.inside(0, lambda: Inbox("10.77.0.100")) as inbox:
@@ -144,7 +145,7 @@ def test_a_dead_disk(site):
 
     command = re.search("run on node2: (.*)", text)[1]
     assert "has formatted" in network["node2"](command)
-    network["node1"].sees("ferrozone status", *SAFE, "6 of 6 online")
+    network["node1"].sees("ferrozone status", *SAFE_ON_MACHINES, "6 of 6 online")
 
 
 @pytest.mark.slow

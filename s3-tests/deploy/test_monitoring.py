@@ -254,7 +254,8 @@ def check_dashboard(prometheus, s3):
         (("Objects", "A"), [1]),
         (("Stored", "A"), [MIB]),
         (("Largest buckets", "A"), [MIB]),
-        (("Fault tolerance", "A"), [2]),
+        # The nodes share a machine and a disk.
+        (("Fault tolerance", "A"), [0]),
         (("Datanodes and voters that are up", "A"), [3]),
         (("Datanodes and voters that are up", "B"), [3, 3]),
     ]:

@@ -131,7 +131,7 @@ class Cluster:
                 if not self.is_ready(service):
                     return f"{service} is not ready"
             status = json.loads(told.stdout)
-            if is_new and not (status.get("tolerance") or {}).get("nodes"):
+            if is_new and not (status.get("tolerance") or {}).get("stopped_nodes"):
                 return f"no node may fail yet: {status.get('summary')}"
             return unhealthy_reason(status, self.NODES)
 

@@ -453,7 +453,8 @@ def test_three_nodes_survive_the_loss_of_a_node_and_a_disk(make_three_nodes):
     code_all(cluster, "rs-5-4")
     # The containers that were opened while the nodes joined are replicated, and empty.
     [stored] = [it for it in ask(cluster, "coding", "status")["stored"] if it["blocks"]]
-    assert (stored["data_disk_losses"], stored["disk_losses"], stored["node_losses"]) == (4, 1, 1)
+    assert (stored["data_disk_losses"], stored["disk_losses"], stored["node_losses"]) == (4, 0, 0)
+    assert cluster.status()["tolerance"]["stopped_nodes"] == 1, "the nodes share a disk"
     admin(cluster, "workers", "pause", "repair")
 
     c.kill()

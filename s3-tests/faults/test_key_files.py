@@ -66,7 +66,7 @@ def test_joining_and_rotating_keep_secrets_off_the_disks(hosts):
     second("ferrozone cluster rotate-key")
     second.restart()
     third.start(f"--join {second.token()}")
-    first.sees("ferrozone status", "Tolerates 1 node failure\n")
+    first.sees("ferrozone status", "Tolerates 1 stopped node, but no")
     kill(nodes)
     after = secrets_of(third)
     assert after[:3] == secrets_of(first)[:3] and not set(after[:3]) & set(before)

@@ -68,7 +68,7 @@ def test_nodes_with_swapped_disks_do_not_start_and_change_nothing(hosts):
     token = first.start().token()
     for node in serviced:
         node.start(f"--join {token}")
-    is_whole = ("6 of 6 live", "Tolerates 1 node failure")
+    is_whole = ("6 of 6 live", "Tolerates 1 stopped node")
     first.sees("ferrozone status --verbose", *is_whole)
     first.wait_for_voters(3)
     first("ferrozone mb s3://box; echo early | ferrozone cp - s3://box/early")

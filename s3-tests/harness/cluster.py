@@ -240,7 +240,7 @@ class Cluster:
             repair = self.ask("repair")
             return (
                 self.status()["summary"].startswith(
-                    ("Tolerates 1 node failure", "No redundancy: several")
+                    ("Tolerates 1 stopped node", "No redundancy: several")
                 )
                 and not repair["under_replicated"]
                 and not repair["misplaced"]

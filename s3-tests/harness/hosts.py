@@ -7,6 +7,7 @@ import os
 import pathlib
 import re
 import subprocess
+import uuid
 
 import pytest
 
@@ -132,6 +133,10 @@ def machines(directory, names, disks):
                 subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2g", "none", disk], check=True)
                 stack.callback(subprocess.run, ["umount", "--lazy", disk])
             script = f'mount --rbind {mounts} /mnt; mount --bind {names_file} /etc/hosts; exec "$@"'
+            # The server recognizes a machine by this id.
+            boot_id = mounts.parent / "boot_id"
+            boot_id.write_text(f"{uuid.uuid4()}\n")
+            script = f"mount --bind {boot_id} /proc/sys/kernel/random/boot_id; {script}"
             enter = [TOOL, "run", network.directory, str(number), "unshare", "--mount"]
             network[name] = Host(mounts.parent, [*enter, "sh", "-ec", script, "sh"])
             stack.callback(network[name].kill)

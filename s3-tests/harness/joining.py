@@ -11,7 +11,8 @@ from harness.iam import Caller
 from harness.waiting import wait_until
 
 NUMBERS = itertools.count(1)
-SAFE = ("Healthy", "Tolerates 1 node failure\n")
+# These nodes share a machine and a disk.
+SAFE = ("Healthy", "Tolerates 1 stopped node, but no")
 
 
 class Node(Host):
@@ -76,5 +77,5 @@ def joined(first, *others):
     token = first.start().token()
     for other in [other.launch(f"{other.line} --join {token}") for other in others]:
         other.banner()
-    first.sees("ferrozone status", *(SAFE if len(others) < 4 else ["Tolerates 2 node failures"]))
+    first.sees("ferrozone status", *(SAFE if len(others) < 4 else ["Tolerates 2 stopped nodes"]))
     return token

@@ -74,7 +74,7 @@ class Cluster:
         self.clients = [client_of(node) for node in self.nodes]
 
     def wait_until_safe(self):
-        is_safe = lambda: "Tolerates 1 node failure\n" in self.first.run("ferrozone status").stdout
+        is_safe = lambda: "Tolerates 1 stopped node" in self.first.run("ferrozone status").stdout
         try:
             wait_until("redundancy", is_safe, DEADLINE_S, 1)
         except AssertionError:

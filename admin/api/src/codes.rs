@@ -138,6 +138,12 @@ pub enum ProblemCode {
     AccessLogFailing,
     /// A target does not accept alerts.
     AlertsFailing,
+    /// The TLS certificate of a port expires soon.
+    CertificateExpiring,
+    /// The TLS certificate of a port has expired, or is not valid yet.
+    CertificateInvalid,
+    /// The files of a TLS certificate have changed, and cannot be used.
+    CertificateReloadFailed,
     /// A node of another version has sent a code that this version does not know.
     #[default]
     #[serde(other)]

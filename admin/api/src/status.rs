@@ -7,6 +7,7 @@ use http::Method;
 use serde::{Deserialize, Serialize};
 use wire::cluster::group::GroupInfo;
 use wire::cluster::node::NodeInfo;
+use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::om::TargetInfo;
 use wire::om::operator::{DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, OmOverview};
@@ -156,6 +157,9 @@ pub struct ClusterStatus {
     /// The rack of each running node that has one, by its internal address.
     #[serde(default)]
     pub racks: BTreeMap<String, String>,
+    /// The machines and disks that several nodes depend on.
+    #[serde(default)]
+    pub shared_hardware: SharedHardware,
     /// The erasure code, and how data is stored.
     #[serde(default)]
     pub coding: Option<CodingInfo>,
@@ -198,6 +202,19 @@ impl ClusterStatus {
     }
 }
 
+/// The groups of running nodes that fail together, by their internal addresses. Nodes that store
+/// nothing are left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SharedHardware {
+    /// The nodes of each machine that runs several.
+    pub machines: Vec<Vec<HostPort>>,
+    /// The nodes that have directories on the same disks.
+    pub disks: Vec<Vec<HostPort>>,
+    /// The nodes that serve data, but have not reported their hardware.
+    pub unknown: Vec<HostPort>,
+}
+
 /// What may fail now without an outage, and how much space is usable. It is the lesser of what the
 /// data and the metadata survive. Objects with only one replica are left out.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,8 +232,15 @@ pub struct Tolerance {
     /// then.
     #[serde(default)]
     pub disks_without_loss: u32,
-    /// How many nodes may fail at once without a stop.
+    /// How many nodes may fail at once without a stop, each with its whole machine.
     pub nodes: u32,
+    /// How many nodes may be stopped at once while their machines keep running. It exceeds `nodes`
+    /// only if nodes share a machine.
+    #[serde(default)]
+    pub stopped_nodes: u32,
+    /// Which nodes share a machine or a disk, for people. Empty if none do.
+    #[serde(default)]
+    pub shared_hardware: String,
     /// How many voters OM and SCM may each lose, whatever becomes of the data.
     pub voters: u32,
     /// The size of the objects that fit on the empty disks, in bytes.
@@ -273,6 +297,10 @@ pub struct Damage {
     /// Whether SCM has not checked all containers yet, so that keys may be missing from the lists.
     #[serde(default)]
     pub is_scan_incomplete: bool,
+    /// The disks with data that do not report, but do not count as lost yet. Their keys may be
+    /// missing from the lists.
+    #[serde(default)]
+    pub silent_disks: Vec<String>,
     /// Keys whose data is intact, but has fewer replicas or shards than it should. Status leaves
     /// this empty.
     #[serde(default)]
@@ -287,6 +315,15 @@ impl Damage {
     pub fn names_keys(&self) -> bool {
         let lists = [&self.unreadable_keys, &self.at_risk.keys, &self.unreachable.keys];
         lists.iter().any(|keys| !keys.is_empty())
+    }
+
+    /// Returns whether everything was checked, so that an object that is not listed has no known
+    /// damage.
+    pub fn is_complete(&self) -> bool {
+        !self.is_scan_incomplete
+            && !self.is_checking_encryption
+            && self.silent_disks.is_empty()
+            && self.silent_om_groups.is_empty()
     }
 }
 

@@ -4,7 +4,7 @@
 //!
 //! * `server`: the HTTP routers, and the steps that every call takes.
 //! * `metrics`: what a Prometheus scrape returns.
-//! * `status`: the cluster's problems, fault tolerance and capacity.
+//! * `status`: the cluster's problems, fault tolerance and capacity, and whether a node may stop.
 //! * `endpoints`: the handlers of the admin API, by topic.
 //! * `route`: connects an endpoint that `admin_api` declares with its handler.
 //! * `context`: the services that handlers call.
@@ -33,6 +33,7 @@ mod security;
 mod server;
 mod status;
 
+pub use context::alert_log::AlertLog;
 pub use context::backups::{BackupStream, Backups};
 pub use context::gateways::{GatewayConnector, Gateways};
 pub use context::{AdminContext, MinioUsage, TokenIssuer};
@@ -42,3 +43,4 @@ pub use security::key_issuer::KeyIssuer;
 pub use security::signature::RootCredentials;
 pub use server::dispatch::{SecureTransport, api_router};
 pub use server::health::{Readiness, router};
+pub use status::StopCheck;

@@ -33,17 +33,21 @@ pub(super) async fn delete(
 pub(super) fn text(damage: &Damage) -> String {
     let mut keys = damage.unreadable_keys.clone();
     keys.retain(|key| damage.undecryptable.keys.binary_search(key).is_err());
-    let has_keys = damage.names_keys()
-        || !damage.under_replicated.keys.is_empty()
-        || damage.is_checking_encryption
-        || damage.is_scan_incomplete;
-    if !has_keys && damage.rows.count == 0 && damage.silent_om_groups.is_empty() {
+    let has_keys = damage.names_keys() || !damage.under_replicated.keys.is_empty();
+    if !has_keys && damage.rows.count == 0 && damage.is_complete() {
         return "No object is known to be lost or at risk.\n".to_owned();
     }
 
     let unknown =
         |id| format!("OM group {id} is not responding, so its objects were not checked.\n");
     let mut parts = Vec::from_iter(damage.silent_om_groups.iter().map(unknown));
+    if !damage.silent_disks.is_empty() {
+        let head = "Unchecked objects: these disks do not report. Their objects may be at risk, \
+            unreadable or lost.\nThey are listed when the disks return or time out. See: ferrozone \
+            status";
+        let rows = damage.silent_disks.iter().map(|name| vec![name.clone()]);
+        parts.push(format!("{head}\n\n{}", table(&["disk"], rows)));
+    }
     if !keys.is_empty() {
         let more = if damage.has_more_keys { "There are more.\n" } else { "" };
         let head = "Lost objects: no replica has all of their data intact. Upload them again from \
@@ -131,6 +135,7 @@ mod tests {
             undecryptable: Default::default(),
             is_checking_encryption: false,
             is_scan_incomplete: false,
+            silent_disks: Vec::new(),
             rows: DamagedRows { count: 1, rows: vec![row], undecryptable: None },
         };
 

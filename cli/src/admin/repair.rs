@@ -64,7 +64,7 @@ fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
         limit => format!("{}/s for the copies of each disk", size(limit)),
     };
 
-    let head = fields(&[
+    let mut head = fields(&[
         (
             "missing",
             format!("{}: no intact replica can be reached", count(repair.missing, "container")),
@@ -82,6 +82,14 @@ fn repair_text(repair: &RepairInfo, names: &DatanodeNames) -> String {
         ("being dropped", count(repair.deleting, "replica")),
         ("bandwidth limit", limit),
     ]);
+    if repair.redundancy.unconfirmed > 0 {
+        let containers = count(repair.redundancy.unconfirmed, "container");
+        head +=
+            &format!("\nNot counted: {containers} with replicas on disks that do not report.\n");
+    }
+    if repair.redundancy.is_scan_incomplete {
+        head += "\nThe scan of all containers is incomplete, so these numbers may be too low.\n";
+    }
     if repair.copies.is_empty() {
         return format!("{head}\nNo copies are in progress.\n");
     }

@@ -244,7 +244,7 @@ fn verdict(outcome: &ScrubOutcome, request: u64) -> (u8, String) {
     } else if doubtful > 0
         || repair.redundancy.is_scan_incomplete
         || damage.names_keys()
-        || !damage.silent_om_groups.is_empty()
+        || !damage.is_complete()
     {
         (Exit::Warning as u8, "Not all replicas are known to be intact: see ferrozone status.")
     } else if unverified.is_empty() {
@@ -387,6 +387,7 @@ mod tests {
                 undecryptable: Default::default(),
                 is_checking_encryption: false,
                 is_scan_incomplete: false,
+                silent_disks: Vec::new(),
             },
         }
     }

@@ -88,6 +88,9 @@ pub(super) fn text(status: &ClusterStatus, layout: Layout) -> String {
         let value = value.unwrap_or_else(|| "Unknown".to_owned());
         text += &wrapped(&format!("{label:12}"), &value, Some(SUMMARY_COLUMNS));
     }
+    if let Some(tolerance) = status.tolerance.as_ref().filter(|it| !it.shared_hardware.is_empty()) {
+        text += &wrapped("Hardware:   ", &tolerance.shared_hardware, Some(SUMMARY_COLUMNS));
+    }
     if let Some(bytes) = status.minio_bytes {
         let usage = format!(
             "Its files still take {}. To delete them, or to finish an interrupted cleanup, run: \

@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::json;
 use wire::names::BucketName;
 use wire::om::{
-    ChangeTarget, EventFormat, PutTarget, Secret, SubscriptionStatus, TargetAction, TargetInfo,
-    TargetKind, TargetSettings,
+    AlertDelivery, ChangeTarget, EventFormat, PutTarget, Secret, SubscriptionStatus, TargetAction,
+    TargetInfo, TargetKind, TargetSettings,
 };
 
 use super::word;
@@ -333,7 +333,7 @@ pub(super) fn lines(targets: &[TargetInfo]) -> impl Iterator<Item = String> {
 
 fn list_text(targets: &[TargetInfo]) -> String {
     let mut rows = Vec::new();
-    for TargetInfo { name, settings, subscriptions, .. } in targets {
+    for TargetInfo { name, settings, subscriptions, last_alert, .. } in targets {
         let row = |rest: [String; 3]| {
             [[name.clone(), word(&settings.kind), settings.url.clone()], rest].concat()
         };
@@ -342,8 +342,15 @@ fn list_text(targets: &[TargetInfo]) -> String {
             rows.push(row([status.bucket.to_string(), state_text(status), error]));
         }
         if subscriptions.is_empty() {
-            let state = if settings.gets_alerts() { "gets alerts" } else { "not used" };
-            rows.push(row(["-", state, ""].map(str::to_owned)));
+            let (state, error) = match last_alert {
+                _ if !settings.gets_alerts() => ("not used".to_owned(), None),
+                None => ("alerts not tried yet".to_owned(), None),
+                Some(AlertDelivery { time_ms, error }) => {
+                    let outcome = if error.is_some() { "failed" } else { "delivered" };
+                    (format!("alert {outcome} at {}", time(*time_ms)), error.clone())
+                }
+            };
+            rows.push(row(["-".to_owned(), state, error.unwrap_or_default()]));
         }
     }
     table(&["target", "kind", "url", "bucket", "state", "last error"], rows)

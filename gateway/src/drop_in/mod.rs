@@ -11,11 +11,9 @@
 //! | Metadata and `response-*` parameters keep their bytes | [`header_text`] |
 //! | A result names only a checksum that the client asked for | [`shows_checksum`] |
 //! | `OPTIONS` without an origin succeeds | [`answers_plain_options`] |
-//! | A health check tells whether a node may be stopped | [`servers`] |
 //! | Every bucket has Veeam's two files | [`veeam`] |
 
 pub(crate) mod keys;
-pub(crate) mod servers;
 pub(crate) mod veeam;
 
 use auth::SignatureScheme;

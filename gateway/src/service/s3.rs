@@ -10,7 +10,7 @@ use axum::extract::Request;
 use axum::handler::Handler;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use http::Method;
+use http::{Method, StatusCode};
 
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
@@ -110,10 +110,21 @@ async fn health_check(
         )
         .await?
     {
-        let status = drop_in::servers::health_status(context).await?;
-        return Ok(OperationResponse(response::empty(status)));
+        return Ok(OperationResponse(response::empty(health_status(context).await)));
     }
     operation(request, body).await
+}
+
+/// Returns the status of a health check of a server that works. It is 412 if the check asks about
+/// maintenance, and the store might not stay available without this node.
+async fn health_status(context: &RequestContext) -> StatusCode {
+    let asks = context.parts.uri.path().starts_with("/minio/health/cluster")
+        && context.query.get("maintenance") == Some("true");
+    let passes = match &context.gateway.config.stop_check {
+        Some(check) if asks => check.may_stop().await,
+        _ => !asks,
+    };
+    if passes { StatusCode::OK } else { StatusCode::PRECONDITION_FAILED }
 }
 
 /// Checks permission and the headers, then runs the handler.

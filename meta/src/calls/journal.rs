@@ -139,7 +139,7 @@ impl Handle for ListTargets {
                 let subscriptions = by_target.remove(&name).unwrap_or_default();
                 let has_authorization = row.sealed_authorization.is_some();
                 let settings = TargetSettings { url: row.settings.shown_url(), ..row.settings };
-                TargetInfo { name, settings, subscriptions, has_authorization }
+                TargetInfo { name, settings, subscriptions, has_authorization, last_alert: None }
             };
             Ok(subscription::targets(view)?.into_iter().map(info).collect())
         })

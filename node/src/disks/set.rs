@@ -1,12 +1,12 @@
 //! Tracks all disks of a running node, including failed and excluded ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use wire::storage::domain::{DiskSetStatus, Drive, UnusedDisk};
+use wire::storage::domain::{DiskSetStatus, Drive, UnusedDisk, failing_together};
 
 use super::blocking::on_disk;
 use super::disk::{Disk, name_of};
@@ -69,6 +69,11 @@ impl DiskSet {
         drives.collect()
     }
 
+    /// Returns the devices below the disks in service.
+    pub(crate) fn devices(&self) -> BTreeSet<String> {
+        self.working().iter().flat_map(|disk| devices_of(disk)).collect()
+    }
+
     /// Returns what `status` must know beyond the reports of OM and SCM.
     pub(crate) fn status(&self) -> DiskSetStatus {
         let unused = self.slots.lock().clone().into_iter().filter_map(|(path, disk)| {
@@ -81,11 +86,8 @@ impl DiskSet {
             Some(UnusedDisk { path: name_of(&self.config, &path), why })
         });
 
-        let mut by_device: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        for disk in self.working() {
-            by_device.entry(disk.device).or_default().push(disk.name());
-        }
-        let on_one_device = by_device.into_values().filter(|paths| paths.len() > 1).collect();
+        let on_one_device =
+            failing_together(self.working().iter().map(|disk| (disk.name(), devices_of(disk))));
         DiskSetStatus {
             disks: self.config.disks.len(),
             metadata_dirs: self.config.metadata_dirs.len(),
@@ -100,4 +102,11 @@ impl DiskSet {
         let named = self.config.all_disks().filter_map(|path| disks.get(path)?.as_ref().ok());
         named.filter(|disk| disk.fault().is_none()).cloned().collect()
     }
+}
+
+/// Returns the drives below a disk, of which an array has several. The number stands for a pool or
+/// a file system whose drives are unknown.
+fn devices_of(disk: &Disk) -> BTreeSet<String> {
+    let drives = disk.drive.device.split(", ").filter(|name| !name.is_empty());
+    drives.map(str::to_owned).chain([disk.device.to_string()]).collect()
 }

@@ -7,7 +7,9 @@ use anyhow::Context;
 use futures_util::future::join_all;
 use platform::worker::Workers;
 use rpc::http::tls::{ClusterCertificates, Tls, TlsFiles};
+use wire::storage::domain::PortCertificate;
 use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
 
 use super::record::NodeIdentity;
 use crate::config::Config;
@@ -53,17 +55,23 @@ impl Certificates {
         }
     }
 
-    /// Returns, for each port, the earliest expiry among its certificates, in Unix seconds.
-    pub(crate) fn expiries(&self) -> Vec<(&'static str, i64)> {
-        let first_expiry = |tls: &Tls| {
+    /// Returns, for each port with TLS, the period in which all its certificates are valid.
+    pub(crate) fn validity(&self) -> Vec<PortCertificate> {
+        let of_port = |port: &str, tls: &Tls| {
             let certificates = tls.certificates();
             let parsed = certificates.iter().filter_map(|der| parse_x509_certificate(der).ok());
-            parsed.map(|(_, certificate)| certificate.validity().not_after.timestamp()).min()
+            let periods = Vec::from_iter(parsed.map(|(_, it)| it.validity().clone()));
+            let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000;
+            Some(PortCertificate {
+                port: port.to_owned(),
+                not_before_ms: periods.iter().map(|it| ms(it.not_before)).max()?,
+                not_after_ms: periods.iter().map(|it| ms(it.not_after)).min()?,
+            })
         };
         let Self { s3, admin, console, internal } = self;
         [("s3", s3), ("admin", admin), ("console", console), ("internal", internal)]
             .into_iter()
-            .filter_map(|(port, tls)| Some((port, first_expiry(tls.as_ref()?)?)))
+            .filter_map(|(port, tls)| of_port(port, tls.as_ref()?))
             .collect()
     }
 

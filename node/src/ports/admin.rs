@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use admin::{Metrics, MetricsSettings, Readiness};
+use admin::{Metrics, MetricsSettings, Readiness, StopCheck};
 use admin_api::ErrorResponse;
 use admin_api::signature::{CHALLENGE_PATH, SCHEME};
 use anyhow::{Context, bail, ensure};
@@ -75,7 +75,7 @@ pub(crate) fn start_metrics(
         reports_cluster: config.has_role(Role::Om),
         reports_buckets: config.admin.has_bucket_metrics(),
         token,
-        certificate_expiries: Box::new(move || certificates.expiries()),
+        certificates: Box::new(move || certificates.validity()),
     };
     Ok(Metrics::install(settings, workers)?)
 }
@@ -108,10 +108,11 @@ pub(crate) fn router(
     config: &Config,
     readiness: Readiness,
     metrics: Arc<Metrics>,
+    stop_check: Arc<StopCheck>,
     api: AdminApi,
 ) -> anyhow::Result<Router> {
     let proxies = config.trusted_proxies()?;
-    Ok(admin::router(readiness, metrics).fallback(move |mut request: Request| {
+    Ok(admin::router(readiness, metrics, stop_check).fallback(move |mut request: Request| {
         let is_secure = request.extensions().get::<TlsSession>().is_some();
         describe_origin(&mut request, &proxies, is_secure, false);
         api.call(request)

@@ -118,6 +118,16 @@ impl DatanodeList for ScmDatanodes {
     }
 }
 
+/// Gives the S3 port the same answers about maintenance as the admin port.
+#[derive(Debug)]
+pub(crate) struct SharedStopCheck(pub(crate) Arc<admin::StopCheck>);
+
+impl gateway::StopCheck for SharedStopCheck {
+    fn may_stop(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.0.may_stop())
+    }
+}
+
 /// Returns the fields that describe this server in MinIO-format event records.
 fn event_origin(config: &Config, cluster: &ClusterKey) -> EventOrigin {
     let has_region = config.minio_events.has_region || !config.is_minio();

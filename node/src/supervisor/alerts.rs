@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::AdminContext;
+use admin::{AdminContext, AlertLog};
 use admin_api::{Problem, ProblemCode, Severity, node_of};
 use futures_util::future::join_all;
 use gateway::{Alert, send_alert};
@@ -58,6 +58,7 @@ type ReportedProblems = BTreeMap<String, Option<String>>;
 pub(crate) struct Alerts {
     om: Arc<OmRouter>,
     admin: Arc<AdminContext>,
+    log: Arc<AlertLog>,
     /// This node's name in alert titles.
     source: String,
     /// Alerts that were sent but are not yet recorded in OM.
@@ -114,7 +115,8 @@ impl ProblemTracker {
                 |it: &Problem| key.split_once(' ').is_some_and(|(_, id)| id == identity(it));
             let is_covered = |it: &Problem| {
                 let subject = subject_of(key).unwrap_or_default();
-                is_outage(it) && [subject, node_of(subject)].contains(&it.subject.as_str())
+                let node = subject.split_once(" port of ").map_or(node_of(subject), |it| it.1);
+                is_outage(it) && [subject, node].contains(&it.subject.as_str())
             };
             !all().any(|it| hides(it, key) || is_same(it) || is_covered(it))
         };
@@ -203,7 +205,10 @@ fn is_outage(problem: &Problem) -> bool {
     problem.severity == Severity::Critical
         || matches!(
             problem.code,
-            ProblemCode::NodeDown | ProblemCode::DiskFailed | ProblemCode::DiskUnused
+            ProblemCode::NodeDown
+                | ProblemCode::DiskFailed
+                | ProblemCode::DiskUnused
+                | ProblemCode::CertificateInvalid
         )
         || matches!(problem.code, DatanodeSilent | DatanodeStale | DatanodeDead | DatanodeUnknown)
 }
@@ -245,10 +250,16 @@ pub async fn report_failed_start(config: &Config, error: &anyhow::Error) {
 }
 
 impl Alerts {
-    pub(crate) fn new(om: Arc<OmRouter>, admin: Arc<AdminContext>, source: String) -> Self {
+    pub(crate) fn new(
+        om: Arc<OmRouter>,
+        admin: Arc<AdminContext>,
+        log: Arc<AlertLog>,
+        source: String,
+    ) -> Self {
         Self {
             om,
             admin,
+            log,
             source,
             unrecorded: ReportedProblems::new(),
             tracker: ProblemTracker::default(),
@@ -315,9 +326,10 @@ impl Worker for Alerts {
         // A target that hangs does not keep the others waiting.
         let sends = Vec::from_iter(state.targets.iter().filter_map(|(name, target)| {
             let (alert, reported) = self.tracker.message(&state, name, &self.source)?;
-            Some(async move { (name, reported, send_alert(target, &alert).await) })
+            Some(async move { (name, target, reported, send_alert(target, &alert).await) })
         }));
-        for (name, reported, outcome) in join_all(sends).await {
+        for (name, target, reported, outcome) in join_all(sends).await {
+            self.log.record(name, target, &outcome);
             if let Err(error) = outcome {
                 failure = Some(Failure::new(Status::Retry, format!("target {name}: {error}")));
                 continue;
@@ -386,6 +398,9 @@ mod tests {
         assert_eq!(text_after(&[DiskSlow], &[&[], &[]]).unwrap(), "Resolved: DiskSlow");
         assert_eq!(text_after(&[DiskSlow], &[&[], &[], &[DiskSlow]]), None);
         assert_eq!(text_after(&[DatanodeSilent], &[&[DatanodeDead], &[DatanodeDead]]), None);
+        let (expiring, expired) =
+            (ProblemCode::CertificateExpiring, ProblemCode::CertificateInvalid);
+        assert_eq!(text_after(&[expiring, expired], &[&[expired], &[expired]]), None);
         for hiding in [ServiceSilent, DiskUnused] {
             assert_eq!(text_after(&[DiskSlow, hiding], &[&[hiding], &[hiding]]), None);
         }

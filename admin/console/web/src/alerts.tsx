@@ -78,12 +78,12 @@ export function Alerts() {
                 <th>Name</th>
                 <th>Service</th>
                 <th>URL</th>
-                <th>Test</th>
+                <th>Last delivery</th>
                 <th class="actions" />
               </tr>
             </thead>
             <tbody>
-              {targets.map(({ name, settings }) => (
+              {targets.map(({ name, settings, last_alert }) => (
                 <tr key={name}>
                   <td>
                     <Name of={name} />
@@ -93,7 +93,7 @@ export function Alerts() {
                     <Name of={settings.url} />
                   </td>
                   <td aria-live="polite">
-                    <TestResult of={results.get(name)} />
+                    <TestResult of={results.get(name) ?? last_alert} />
                   </td>
                   <td class="number actions">
                     <button class="plain" onClick={() => test(name)}>
@@ -140,8 +140,8 @@ export function Alerts() {
   );
 }
 
-function TestResult({ of: result }: { of?: TargetTestResult | "sending" }) {
-  if (!result) return null;
+function TestResult({ of: result }: { of?: TargetTestResult | "sending" | null }) {
+  if (!result) return <span class="quiet">Not tried yet</span>;
   if (result === "sending") return <span class="quiet">Sending</span>;
   if (!result.error) return <span class="good">Delivered</span>;
   return (

@@ -81,6 +81,9 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
   key_rotation_unfinished: ["metadata", "guides/key-rotation"],
   access_log_failing: ["workers", "guides/operations#view-recent-requests-and-the-request-log"],
   alerts_failing: ["targets", "guides/monitoring#send-alerts-to-ntfy-slack-or-mattermost"],
+  certificate_expiring: ["nodes", "guides/tls#renew-a-certificate-without-a-restart"],
+  certificate_invalid: ["nodes", "guides/tls#renew-a-certificate-without-a-restart"],
+  certificate_reload_failed: ["nodes", "guides/tls#renew-a-certificate-without-a-restart"],
   unknown: ["datanodes", "reference/admin-codes#problems"],
 };
 

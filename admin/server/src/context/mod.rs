@@ -1,5 +1,6 @@
 //! The state that the admin API's handlers share: clients of the services, and the page size.
 
+pub(crate) mod alert_log;
 pub(crate) mod backups;
 pub(crate) mod gateways;
 
@@ -20,6 +21,7 @@ use wire::om::{OmCall, OmGroupInfo, UserId};
 use wire::scm::ScmCall;
 use wire::storage::domain::DiskSetStatus;
 
+use self::alert_log::AlertLog;
 use self::backups::Backups;
 use self::gateways::Gateways;
 use crate::error::{ApiError, ApiResult};
@@ -55,6 +57,8 @@ pub struct AdminContext {
     policy_dialect: OnceLock<wire::om::PolicyDialect>,
     /// How a test event is sent.
     pub(crate) test_event_sender: OnceLock<TestEventSender>,
+    /// The outcomes of this node's alerts and of their tests.
+    pub(crate) alert_log: OnceLock<Arc<AlertLog>>,
     /// Set if Vault has the named encryption keys.
     vault: OnceLock<()>,
     /// How nodes are reached.
@@ -113,6 +117,7 @@ impl AdminContext {
             minio_usage: OnceLock::new(),
             policy_dialect: OnceLock::new(),
             test_event_sender: OnceLock::new(),
+            alert_log: OnceLock::new(),
             vault: OnceLock::new(),
             token_issuer: OnceLock::new(),
             key_issuer: OnceLock::new(),
@@ -130,6 +135,11 @@ impl AdminContext {
     pub fn set_test_event_sender(&self, sender: TestEventSender) {
         // An error only means that the value was already set.
         let _ = self.test_event_sender.set(sender);
+    }
+
+    /// Sets where the outcomes of this node's alerts are kept. Later calls are ignored.
+    pub fn set_alert_log(&self, log: Arc<AlertLog>) {
+        self.alert_log.get_or_init(|| log);
     }
 
     /// Sets how gateways are reached. Later calls are ignored.

@@ -41,7 +41,9 @@ fn add_target(samples: &mut Samples, target: &TargetInfo) {
     let lag_ms = all().map(|it| it.lag_ms).max().unwrap_or(0);
     samples.set("target_lag_seconds", &labels, lag_ms as f64 / 1000.0);
     samples.set("target_pending_changes", &labels, all().map(|it| it.pending).sum::<u64>());
-    samples.set("target_failing", &labels, all().any(|it| it.last_error.is_some()));
+    let is_failing = all().any(|it| it.last_error.is_some())
+        || target.last_alert.as_ref().is_some_and(|it| it.error.is_some());
+    samples.set("target_failing", &labels, is_failing);
     samples.set("target_comparing", &labels, all().any(|it| it.is_comparing));
     samples.set("target_failures", &labels, all().map(|it| it.failures).sum::<u64>());
     samples.set("target_dropped_events", &labels, all().map(|it| it.dropped).sum::<u64>());

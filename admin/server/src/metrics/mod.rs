@@ -33,6 +33,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use wire::clock::{self, UnixMs};
 use wire::status::Failure;
+use wire::storage::domain::PortCertificate;
 
 use self::text::Samples;
 use crate::context::AdminContext;
@@ -60,8 +61,8 @@ pub struct MetricsSettings {
     pub reports_cluster: bool,
     /// Whether that includes the usage of each bucket.
     pub reports_buckets: bool,
-    /// Returns the ports with TLS, and when their certificates expire in seconds since 1970.
-    pub certificate_expiries: Box<dyn Fn() -> Vec<(&'static str, i64)> + Send + Sync>,
+    /// Returns the certificates of the ports with TLS.
+    pub certificates: Box<dyn Fn() -> Vec<PortCertificate> + Send + Sync>,
 }
 
 /// The metrics of this process.
@@ -150,8 +151,9 @@ impl Metrics {
         let started_ms = self.started_ms;
         let of_process = task::spawn_blocking(move || process::collect(started_ms));
         let mut samples = of_process.await.unwrap_or_default();
-        for (port, expiry_s) in (self.settings.certificate_expiries)() {
-            samples.set("certificate_expiry_timestamp_seconds", &[("port", port)], expiry_s as f64);
+        for PortCertificate { port, not_after_ms, .. } in (self.settings.certificates)() {
+            let labels = [("port", port.as_str())];
+            samples.set("certificate_expiry_timestamp_seconds", &labels, not_after_ms / 1000);
         }
 
         let Some(context) = self.context.get() else { return samples };
@@ -192,7 +194,7 @@ impl Worker for Upkeep {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::sync::atomic::{AtomicI64, Ordering};
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     use futures_util::FutureExt;
     use futures_util::future::join_all;
@@ -201,13 +203,16 @@ pub(crate) mod tests {
 
     /// Returns metrics in which a certificate's expiry is the number of collections so far.
     pub(crate) fn metrics() -> Arc<Metrics> {
-        let collections = AtomicI64::new(1);
-        let count = move || vec![("s3", collections.fetch_add(1, Ordering::Relaxed))];
+        let collections = AtomicU64::new(1);
+        let count = move || {
+            let not_after_ms = 1000 * collections.fetch_add(1, Ordering::Relaxed);
+            vec![PortCertificate { port: "s3".to_owned(), not_before_ms: 0, not_after_ms }]
+        };
         let settings = MetricsSettings {
             token: None,
             reports_cluster: false,
             reports_buckets: false,
-            certificate_expiries: Box::new(count),
+            certificates: Box::new(count),
         };
         Metrics::new(settings, PrometheusBuilder::new().build_recorder().handle())
     }

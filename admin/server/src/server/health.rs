@@ -6,6 +6,8 @@
 //!   reason.
 //! * `GET /healthz/caught-up`: it is ready, and its disks and voters have caught up since it
 //!   started. A rolling restart waits for this before it moves to the next node.
+//! * `GET /healthz/cluster?maintenance=true`: it is ready, and the store stays available without
+//!   it. The response is 412 if that is not certain.
 //! * `GET /metrics`: Prometheus text. If a bearer token is configured, requests without it get 401.
 //!
 //! MinIO's paths for liveness and readiness work as well, because many compose files and charts use
@@ -17,13 +19,14 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use crate::metrics::Metrics;
+use crate::status::StopCheck;
 
 /// A process that has not seen a quorum of OM for this long is not ready. An election is shorter.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,20 +106,22 @@ impl Readiness {
 struct HealthState {
     readiness: Readiness,
     metrics: Arc<Metrics>,
+    stop_check: Arc<StopCheck>,
 }
 
 /// Returns the routes for health and metrics.
-pub fn router(readiness: Readiness, metrics: Arc<Metrics>) -> Router {
+pub fn router(readiness: Readiness, metrics: Arc<Metrics>, stop_check: Arc<StopCheck>) -> Router {
     Router::new()
         .route("/healthz/live", get(live))
         .route("/minio/health/live", get(live))
         .route("/healthz/ready", get(ready))
         .route("/healthz/caught-up", get(caught_up))
-        .route("/healthz/cluster", get(ready))
+        .route("/healthz/cluster", get(cluster))
         .route("/minio/health/ready", get(ready))
-        .route("/minio/health/cluster", get(ready))
+        .route("/minio/health/cluster", get(cluster))
+        .route("/minio/health/cluster/read", get(cluster))
         .route("/metrics", get(metrics_text))
-        .with_state(HealthState { readiness, metrics })
+        .with_state(HealthState { readiness, metrics, stop_check })
 }
 
 async fn live() -> &'static str {
@@ -125,6 +130,18 @@ async fn live() -> &'static str {
 
 async fn ready(State(shared): State<HealthState>) -> impl IntoResponse {
     answer(shared.readiness.awaited())
+}
+
+/// Responds like `ready`, unless the query asks about maintenance. The caller is not authenticated,
+/// so it is not told what is wrong.
+async fn cluster(State(shared): State<HealthState>, uri: Uri) -> impl IntoResponse {
+    let awaited = shared.readiness.awaited();
+    let asks = uri.query().is_some_and(|it| it.split('&').any(|pair| pair == "maintenance=true"));
+    if asks && awaited.is_none() && !shared.stop_check.may_stop().await {
+        let text = "stopping this node could cause an outage: see `ferrozone status`\n";
+        return (StatusCode::PRECONDITION_FAILED, text.to_owned());
+    }
+    answer(awaited)
 }
 
 async fn caught_up(State(HealthState { readiness, .. }): State<HealthState>) -> impl IntoResponse {
@@ -172,7 +189,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn ready_says_what_it_waits_for() {
         let readiness = Readiness::waiting("om");
-        let router = router(readiness.clone(), crate::metrics::tests::metrics());
+        let metrics = crate::metrics::tests::metrics();
+        let router = router(readiness.clone(), metrics, StopCheck::new(None));
         assert!(get_text(&router, "/metrics").await.1.contains("\nferrozone_ready 0\n"));
         assert_eq!(get_text(&router, "/healthz/live").await.0, StatusCode::OK);
         let (status, text) = get_text(&router, "/healthz/ready").await;
@@ -181,6 +199,9 @@ mod tests {
         readiness.set_ready();
         assert_eq!(get_text(&router, "/minio/health/ready").await.0, StatusCode::OK);
         assert!(get_text(&router, "/metrics").await.1.contains("\nferrozone_ready 1\n"));
+        assert_eq!(get_text(&router, "/minio/health/cluster").await.0, StatusCode::OK);
+        let (status, _) = get_text(&router, "/minio/health/cluster?a&maintenance=true").await;
+        assert_eq!(status, StatusCode::PRECONDITION_FAILED, "nothing is known of the cluster");
 
         tokio::time::advance(QUORUM_TIMEOUT).await;
         assert!(get_text(&router, "/healthz/ready").await.1.contains("waiting for a quorum"));

@@ -25,6 +25,7 @@ use wire::scm::operator::DatanodeInfo;
 
 use super::disks::{full_disk, name_of};
 use super::outlook;
+use super::probes::Probes;
 use crate::status::wording::{critical, duration, list, plural, warning};
 
 /// A node whose last heartbeat is younger than this is still sending them.
@@ -62,10 +63,6 @@ const OF_EACH_GROUP: [ProblemCode; 7] = [
     VotersShareNode,
     StateUnprotected,
 ];
-
-/// The results of calling suspect nodes directly, by their internal address. They tell a node that is
-/// down from one that only cannot reach the leaders.
-pub(super) type Probes = BTreeMap<HostPort, bool>;
 
 /// Replaces the problems of a status by their root causes, the most severe first.
 pub(super) fn group(status: &mut ClusterStatus, probes: &Probes, paused: &BTreeSet<String>) {
@@ -263,7 +260,9 @@ impl Grouping<'_> {
     fn cut_off_node(&self, node: &NodeInfo) -> Problem {
         let mut members = self.status.scm_group.iter().flat_map(|group| &group.members);
         let leader = members.find(|info| info.is_leader).map(|info| node_of(&info.member.node));
-        let (name, leader) = (&node.name, leader.unwrap_or("the other nodes"));
+        let name = &node.name;
+        // The only replica of a single server has no name.
+        let leader = leader.filter(|it| !it.is_empty() && it != name).unwrap_or("the other nodes");
         warning(
             LinkDown,
             format!("{name} is running, but has no connection to {leader}{}", last_seen(node)),

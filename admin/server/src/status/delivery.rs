@@ -1,7 +1,7 @@
 //! Checks what the cluster sends out: events and replicated objects, alerts, and access logs.
 
 use admin_api::{Problem, ProblemCode};
-use wire::cluster::worker::{ACCESS_LOG_WORKER, ALERT_WORKER, NodeWorkers, REPORT_STALE_MS};
+use wire::cluster::worker::{ACCESS_LOG_WORKER, NodeWorkers, REPORT_STALE_MS};
 use wire::om::{SubscriptionStatus, TargetInfo, TargetKind};
 
 use crate::status::wording::{duration, warning};
@@ -67,16 +67,15 @@ pub(super) fn target_problems(targets: &[TargetInfo]) -> Vec<Problem> {
     problems
 }
 
-/// Returns a problem if a node cannot send an alert.
-pub(super) fn alert_problem(reports: &[NodeWorkers]) -> Option<Problem> {
-    let fresh = reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS);
-    let mut workers = fresh.flat_map(|it| &it.workers).filter(|it| it.name == ALERT_WORKER);
-    let error = workers.find_map(|worker| worker.last_error.as_ref())?;
-    Some(warning(
-        ProblemCode::AlertsFailing,
-        format!("Alerts are not being delivered: {error}"),
-        "Fix the target, and they resume automatically. To list the targets, run: ferrozone admin target list",
-    ))
+/// Returns a problem if the last alert or test has not reached a target.
+pub(super) fn alert_problem(target: &TargetInfo) -> Option<Problem> {
+    let (name, error) = (&target.name, target.last_alert.as_ref()?.error.as_ref()?);
+    let what = format!("Alerts are not being delivered to the target {name}: {error}");
+    let action = format!(
+        "Fix the target, and they resume automatically. To check it, run: ferrozone admin target \
+         test {name}"
+    );
+    Some(warning(ProblemCode::AlertsFailing, what, action).about(format!("alerts to {name}")))
 }
 
 /// Returns a problem for each gateway whose access log loses lines.

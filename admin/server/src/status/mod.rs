@@ -2,8 +2,9 @@
 //!
 //! All services are queried concurrently with a timeout, because the status is needed most when the
 //! cluster is broken. `tolerance` and `space` compute how many failures the cluster survives and
-//! its usable capacity. `disks`, `data`, `metadata`, `om_groups`, `protection`, `recovery`, `nodes`
-//! and `delivery` check the responses, and `causes` groups their reports by root cause.
+//! its usable capacity. `disks`, `data`, `metadata`, `om_groups`, `protection`, `recovery`,
+//! `nodes`, `hardware`, `certificates` and `delivery` check the responses, and `causes` groups their
+//! reports by root cause. `maintenance` decides from the result whether a node may be stopped.
 //!
 //! Invariants:
 //! * The same responses give the same problems in the same order.
@@ -13,13 +14,17 @@
 //!   or containers.
 
 mod causes;
+mod certificates;
 mod data;
 mod delivery;
 mod disks;
+mod hardware;
+mod maintenance;
 mod metadata;
 mod nodes;
 mod om_groups;
 mod outlook;
+mod probes;
 mod protection;
 mod recovery;
 mod space;
@@ -27,21 +32,16 @@ mod tolerance;
 mod wording;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use admin_api::{ClusterStatus, Damage, GetStatus, OmGroupStatus, Problem, ProblemCode, Service};
 use futures_util::future::{join, join_all};
 use futures_util::join;
 use rpc::router::Merge;
-use rpc::service::call_node;
-use tokio::time::timeout;
 use wire::clock::{self, UnixMs};
 use wire::cluster::group::GroupInfo;
-use wire::cluster::node::{ListNodes, NodeInfo, NodeState};
-use wire::cluster::recovery::SurveyNode;
+use wire::cluster::node::{ListNodes, NodeInfo};
 use wire::cluster::upgrade::{ListProcesses, ProcessInfo};
 use wire::cluster::worker::{LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, NodeWorkers};
-use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::om::operator::{GetLifecyclePaused, GetOmOverview, OmOverview};
 use wire::om::{ListTargets, OmGroupInfo, TargetInfo};
@@ -54,20 +54,24 @@ use wire::storage::reconcile::GetReconciliation;
 
 use self::data::KEYS_NAMED_MAX;
 pub(crate) use self::disks::{is_expected_offline, is_fuller, name_of};
+pub use self::maintenance::StopCheck;
 use crate::context::{AdminContext, with_timeout};
+use crate::endpoints::buckets::target::add_last_alerts;
 use crate::endpoints::metadata::{group, om_group};
 use crate::endpoints::storage::{damage, scm};
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
 use crate::status::wording::{critical, metadata_of, warning};
 
-/// How long a suspect node gets to respond to a direct call.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-
 const RETRY_ADVICE: &str = "Try again. If it fails again, check the logs of the nodes";
 
 pub(crate) fn routes() -> Vec<Route> {
-    vec![Route::new(get), Route::new(get_coding)]
+    vec![
+        Route::new(get),
+        Route::new(get_coding),
+        Route::new(maintenance::of_node),
+        Route::new(maintenance::of_disk),
+    ]
 }
 
 impl AdminContext {
@@ -99,13 +103,16 @@ struct OmResponses {
 
 impl OmResponses {
     async fn gather(context: &AdminContext) -> Self {
-        let (group, overview, targets, further, is_lifecycle_paused) = join!(
+        let (group, overview, mut targets, further, is_lifecycle_paused) = join!(
             with_timeout(group::info(context, Service::OM)),
             with_timeout(context.om_of(OmGroupId::FIRST, GetOmOverview {})),
             with_timeout(context.om_of(OmGroupId::FIRST, ListTargets {})),
             query_secondary_groups(context),
             with_timeout(context.om(GetLifecyclePaused {})),
         );
+        if let Ok(targets) = &mut targets {
+            add_last_alerts(context, targets).await;
+        }
         Self { group, overview, targets, further, is_lifecycle_paused }
     }
 
@@ -115,6 +122,10 @@ impl OmResponses {
             .or(self.overview.as_ref().err())
             .or(self.targets.as_ref().err())
             .or(self.further.as_ref().err())
+    }
+
+    fn are_groups_up(&self) -> bool {
+        self.further.iter().flat_map(|(_, further)| further).all(|it| it.status.error.is_none())
     }
 }
 
@@ -175,6 +186,12 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
         let failed = [
             (ProblemCode::CheckFailed, "The search for damage", damage.as_ref().err()),
             (ProblemCode::CheckFailed, "The check of restores and backups", restore.as_ref().err()),
+            (
+                ProblemCode::CheckFailed,
+                "The check of the upgrade",
+                upgrade.as_ref().err().filter(|_| om.are_groups_up()),
+            ),
+            (ProblemCode::CheckFailed, "The check of erasure coding", scm.coding.as_ref().err()),
             (ProblemCode::PauseUnknown, "The check for paused jobs", scm.paused.as_ref().err()),
             (
                 ProblemCode::PauseUnknown,
@@ -196,7 +213,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     let of_pinned = status.problems.iter_mut().filter(|it| pinned.contains(&it.subject.as_str()));
     of_pinned.for_each(metadata::advise_moving);
 
-    let probes = probe_suspects(context, &status).await;
+    let probes = probes::call_suspects(context, &status).await;
     causes::group(&mut status, &probes, &paused);
     Ok(status)
 }
@@ -228,6 +245,11 @@ fn assemble(
     problems.extend(nodes::duplicates(&nodes));
     problems.extend(nodes::key_rotation_problem(&processes));
     problems.extend(processes.iter().filter_map(protection::needs_ssd));
+    let now_ms = clock::now_ms();
+    problems.extend(processes.iter().flat_map(|process| certificates::problems(process, now_ms)));
+
+    let datanodes = scm.datanodes.unwrap_or_default();
+    let shared_hardware = hardware::find(&nodes, &datanodes, &processes);
 
     let in_racks = processes.iter().filter(|process| !process.hardware.rack.is_empty());
     let racks = in_racks.filter_map(|process| {
@@ -241,7 +263,8 @@ fn assemble(
         om: om.overview.ok().filter(|_| om.further.is_ok()),
         scm: scm.overview.ok(),
         nodes,
-        datanodes: scm.datanodes.unwrap_or_default(),
+        datanodes,
+        shared_hardware,
         repair: scm.repair.ok(),
         damage,
         racks: racks.collect(),
@@ -264,36 +287,14 @@ fn assemble(
     let mut problems = protection::problems(status.raft_groups(), &workers);
     problems.extend(delivery::access_log_problems(&workers));
     problems.extend(delivery::target_problems(&status.targets));
-    problems.extend(delivery::alert_problem(&workers));
+    problems.extend(status.targets.iter().filter_map(delivery::alert_problem));
+    problems.extend(certificates::reload_problems(&workers));
     problems.extend(scm.paused.iter().flatten().map(|name| paused_worker(name)));
     if om.is_lifecycle_paused == Ok(true) {
         problems.push(paused_worker(LIFECYCLE_WORKER));
     }
     status.problems.extend(problems);
     (status, pinned)
-}
-
-/// Directly calls the nodes that a leader cannot reach. If a Raft group has no leader, calls all
-/// its nodes.
-async fn probe_suspects(context: &AdminContext, status: &ClusterStatus) -> causes::Probes {
-    let Some(connect) = context.nodes.get() else { return causes::Probes::new() };
-    let silent = status.nodes.iter().filter(|it| it.state != NodeState::Removed && !it.is_live());
-    let mut suspects: BTreeSet<&HostPort> = silent.filter_map(|it| it.address.as_ref()).collect();
-
-    let is_leaderless = status.problems.iter().any(|it| it.code == ProblemCode::ServiceSilent);
-    for group in status.raft_groups() {
-        let members = group.members.iter().filter(|info| !info.member.has_no_address());
-        let missed = members.filter(|info| is_leaderless || info.is_active != Some(true));
-        suspects.extend(missed.map(|info| &info.member.address));
-    }
-
-    let probe = async |address: HostPort| {
-        let node = connect(Some(address.clone()));
-        let survey = timeout(PROBE_TIMEOUT, call_node(&*node, SurveyNode { caller: None })).await;
-        (address, matches!(survey, Ok(Ok(_))))
-    };
-    let probes = Vec::from_iter(suspects.into_iter().cloned().map(probe));
-    join_all(probes).await.into_iter().collect()
 }
 
 /// The responses of an OM group other than group 0.
@@ -394,6 +395,9 @@ pub(crate) fn diagnose(
     {
         repair.under_replicated += repair.redundancy.single_by_default;
     }
+    if let (Some(found), Some(repair)) = (&mut status.damage, &status.repair) {
+        damage::add_unchecked(found, repair, &status.datanodes);
+    }
     tolerance::conclude(&mut status);
 
     let space_advice = &disks::free_space_advice(status.om.as_ref(), paused, now_ms);
@@ -408,6 +412,7 @@ pub(crate) fn diagnose(
 
     let checks = disks::DiskChecks { paused, full_percent: disk_full_percent, space_advice };
     problems.extend(tolerance::disk_problems(&status));
+    problems.extend(hardware::problems(&status));
     problems.extend(checks.run(&status));
     problems.iter_mut().for_each(|problem| disks::name_drive(problem, &status));
     problems.extend(disks::write_problems(&status, space_advice));

@@ -106,6 +106,18 @@ fn has_spare_domain(status: &ClusterStatus, away: &[&DatanodeInfo]) -> bool {
     stored.chain(status.default_replication()).all(fits)
 }
 
+/// Returns whether all replicas of some data may be on disks that do not report. SCM counts it as
+/// missing only when they are dead.
+fn may_hide_missing_data(status: &ClusterStatus) -> bool {
+    let kind = status.scm.as_ref().map(|scm| scm.failure_domain).unwrap_or_default();
+    let away = status.datanodes.iter().filter(|it| it.liveness != LivenessInfo::Live);
+    let domains = away
+        .clone()
+        .map(|it| kind.of(it.datanode.id, it.owner, it.datanode.address.as_ref(), &it.rack));
+    BTreeSet::from_iter(domains).len() > 1
+        && away.clone().any(|it| it.liveness != LivenessInfo::Dead)
+}
+
 /// Says what users cannot do because of an outage. `is_otherwise_fine` is false if an unrelated
 /// problem is critical.
 pub(super) fn impact(status: &ClusterStatus, outage: &Problem, is_otherwise_fine: bool) -> String {
@@ -123,8 +135,12 @@ pub(super) fn impact(status: &ClusterStatus, outage: &Problem, is_otherwise_fine
     if outage.consequences.iter().all(|it| it.severity == Severity::Warning) {
         let redundancy = status.repair.as_ref().map(|repair| repair.redundancy);
         let is_readable = matches!(outage.code, ProblemCode::DiskSlow | ProblemCode::DiskFailing);
-        let is_certain =
-            is_readable || redundancy.is_some_and(|it| it.single == 0 && !it.is_scan_incomplete);
+        let has_other_replicas = |it: Redundancy| {
+            it.single == 0
+                && !it.is_scan_incomplete
+                && (it.below_two == 0 || !may_hide_missing_data(status))
+        };
+        let is_certain = is_readable || redundancy.is_some_and(has_other_replicas);
         let is_node = matches!(outage.code, ProblemCode::NodeDown | ProblemCode::LinkDown);
         sentences.extend(match (is_certain, is_otherwise_fine, is_node) {
             (false, ..) => Some("Objects that have no replica elsewhere cannot be read".to_owned()),

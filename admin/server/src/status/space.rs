@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! * A file system counts once, even if several data directories are on it.
-//! * The estimate is conservative: it never assumes less overhead for new data than was measured
-//!   for the data already stored.
+//! * If the stored data has more overhead than planned, new data is assumed to have that too, but
+//!   only in proportion to what was measured. A few objects cannot change a large store's capacity.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +23,24 @@ use crate::status::tolerance::is_lone_server;
 /// Bytes of data from which the measured ratio counts for the usable space. A few small objects say
 /// nothing about what will be stored.
 const MEASURED_BYTES_MIN: u64 = 16 << 20;
+/// The measured ratio is assumed for at most this many times the raw space that is in use. So it
+/// applies to the whole store once a tenth is used.
+const EXTRAPOLATION_MAX: u64 = 10;
 
 /// Capacity in bytes of object data, after the overhead of redundancy.
 pub(crate) struct UsableSpace {
     pub(crate) capacity_bytes: u64,
     pub(crate) free_bytes: u64,
-    /// The measured raw bytes per object byte, if the estimate is based on that ratio.
-    pub(crate) measured_ratio: Option<f64>,
+    /// The measured overhead, if the estimate is based on it.
+    pub(crate) measured: Option<MeasuredRatio>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct MeasuredRatio {
+    /// Raw bytes per object byte.
+    pub(crate) ratio: f64,
+    /// The raw space in bytes for which it is assumed.
+    pub(crate) raw_bytes: u64,
 }
 
 /// Returns the erasure code for new data.
@@ -128,9 +139,16 @@ fn usable_on(
     let stored = || status.coding.iter().flat_map(|coding| &coding.stored);
     let data_bytes: u64 = stored().map(|stored| stored.data_bytes).sum();
     let raw_bytes: u64 = stored().map(|stored| stored.raw_bytes).sum();
-    let measured_ratio = (data_bytes >= MEASURED_BYTES_MIN)
-        .then(|| raw_bytes as f64 / data_bytes as f64)
-        .filter(|ratio| *ratio > planned_ratio);
+    let total_bytes: u64 = disks.iter().map(|space| space.capacity_bytes).sum();
+    let measured = (data_bytes >= MEASURED_BYTES_MIN)
+        .then(|| MeasuredRatio {
+            ratio: raw_bytes as f64 / data_bytes as f64,
+            raw_bytes: raw_bytes.saturating_mul(EXTRAPOLATION_MAX).min(total_bytes),
+        })
+        .filter(|measured| measured.ratio > planned_ratio);
+    let lost_share = measured.map_or(0.0, |MeasuredRatio { ratio, raw_bytes }| {
+        (1.0 - planned_ratio / ratio) * raw_bytes as f64 / total_bytes.max(1) as f64
+    });
 
     let usable = |bytes: fn(&RawSpace) -> u64| {
         let sizes = |of: &[RawSpace]| of.iter().map(bytes).collect();
@@ -143,12 +161,12 @@ fn usable_on(
             }
             None => usable_bytes(sizes(&domains), replicas, 1),
         };
-        measured_ratio.map_or(planned, |ratio| (planned as f64 * planned_ratio / ratio) as u64)
+        planned.saturating_sub((planned as f64 * lost_share) as u64)
     };
     UsableSpace {
         capacity_bytes: usable(|space| space.capacity_bytes),
         free_bytes: usable(|space| space.available_bytes),
-        measured_ratio,
+        measured,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use admin_api::{KeyRef, Severity};
 use wire::cluster::group::{Member, MemberInfo, MemberRole};
-use wire::cluster::node::LivenessInfo;
+use wire::cluster::node::{LivenessInfo, NodeState};
 use wire::scm::DiskReport;
 use wire::scm::operator::{OperationalInfo, Redundancy};
 use wire::storage::domain::{DiskSetStatus, FailureDomain, UnusedDisk};
@@ -155,6 +155,7 @@ fn a_status_names_a_few_damaged_keys_and_counts_all() {
         undecryptable: Default::default(),
         is_checking_encryption: false,
         is_scan_incomplete: false,
+        silent_disks: Vec::new(),
     });
 
     let status = diagnose(status, &BTreeSet::new(), 0, 90);
@@ -295,7 +296,7 @@ fn deletion_is_late_only_beyond_its_grace() {
 /// A cluster with two disks on each node, whose failures are reported as SCM and the leaders would.
 struct Scenario {
     status: ClusterStatus,
-    probes: causes::Probes,
+    probes: probes::Probes,
 }
 
 impl Scenario {
@@ -321,7 +322,7 @@ impl Scenario {
                 urls: None,
             });
         }
-        Self { status, probes: causes::Probes::new() }
+        Self { status, probes: probes::Probes::new() }
     }
 
     /// Lets a node be silent for a minute. `responds` tells whether it accepts a direct call.
@@ -516,7 +517,7 @@ fn a_full_store_explains_the_metadata_on_its_full_disks_whatever_the_threshold()
         let voter = &mut status.om_group.as_mut().unwrap().members[0];
         (voter.member.node, voter.is_full) = (metadata_disk.to_owned(), true);
         let mut status = diagnose(status, &paused, 0, 100);
-        causes::group(&mut status, &causes::Probes::new(), &paused);
+        causes::group(&mut status, &probes::Probes::new(), &paused);
         Vec::from_iter(status.problems.iter().map(|it| it.code))
     };
     assert_eq!(codes("a:/d1"), [ProblemCode::StoreFull]);
@@ -531,4 +532,48 @@ fn usable_space_does_not_rise_when_a_node_fails() {
     let before = free(&scenario);
     scenario.silence("c", false);
     assert_eq!(free(&scenario), before);
+}
+
+#[test]
+fn reads_are_not_promised_while_all_replicas_may_be_on_silent_nodes() {
+    let mut scenario = Scenario::of("abcdef");
+    ["d", "e", "f"].into_iter().for_each(|name| scenario.silence(name, false));
+    scenario.repair().redundancy.below_two = 1;
+    for problem in scenario.diagnosed().problems {
+        assert!(problem.impact.starts_with("Objects that have no replica"), "{problem:?}");
+    }
+}
+
+#[test]
+fn a_node_may_stop_only_if_the_rest_is_known_to_suffice() {
+    fn enter_maintenance(scenario: &mut Scenario, name: &str, containers_needing_it: u64) {
+        for disk in scenario.status.datanodes.iter_mut().filter(|it| it.node.starts_with(name)) {
+            disk.operational = OperationalInfo::Maintenance;
+            disk.containers_needing_it = containers_needing_it;
+        }
+    }
+    let stoppable = |names: &str, unresponsive: &[&str], change: fn(&mut Scenario)| {
+        let mut scenario = Scenario::of(names);
+        change(&mut scenario);
+        let unresponsive = unresponsive.iter().map(ToString::to_string).collect();
+        let facts = maintenance::Facts { status: scenario.diagnosed(), unresponsive };
+        let may_stop = |name: &char| facts.may_stop(&format!("{name}:1").parse().unwrap());
+        String::from_iter(names.chars().filter(may_stop))
+    };
+
+    assert_eq!(stoppable("abcd", &[], |_| ()), "abcd");
+    assert_eq!(stoppable("abc", &[], |it| it.silence("c", false)), "");
+    assert_eq!(stoppable("abcd", &["d"], |_| ()), "d");
+    assert_eq!(stoppable("abc", &[], |it| it.status.scm_group = None), "");
+    assert_eq!(stoppable("abc", &[], |it| it.repair().redundancy.is_scan_incomplete = true), "");
+    assert_eq!(stoppable("abc", &[], |it| it.repair().redundancy.single = 1), "");
+    assert_eq!(stoppable("abc", &[], |it| enter_maintenance(it, "c", 0)), "c");
+    assert_eq!(stoppable("abc", &[], |it| enter_maintenance(it, "c", 1)), "");
+    assert_eq!(stoppable("abcd", &[], |it| enter_maintenance(it, "d", 0)), "d");
+
+    let mut scenario = Scenario::of("abc");
+    scenario.status.om_group.as_mut().unwrap().members[2].is_behind = true;
+    let facts = maintenance::Facts { status: scenario.diagnosed(), unresponsive: BTreeSet::new() };
+    assert!(facts.metadata_obstacle("a").unwrap().contains("only 1 of the 3 voters of om"));
+    assert_eq!(facts.metadata_obstacle("c"), None);
 }

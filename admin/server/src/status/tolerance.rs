@@ -6,19 +6,25 @@
 //! * Every Raft group keeps a majority of up-to-date voters without it.
 //! * Every container has all its replicas, each on a different disk, node or rack.
 //!
+//! Nodes that share a machine or a disk fail together (`hardware`). Its failure counts as tolerated
+//! only if that of all these nodes does.
+//!
 //! A server with two disks loses its quorum with either disk. It is reported as surviving one
 //! failure without data loss, but with downtime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use admin_api::{ClusterStatus, Problem, ProblemCode, Tolerance, node_of};
 use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
-use wire::scm::operator::{DatanodeInfo, RepairInfo, StoredData};
+use wire::host::HostPort;
+use wire::scm::operator::{DatanodeInfo, OperationalInfo, RepairInfo, StoredData};
 use wire::storage::block::Replication;
 use wire::storage::domain::FailureDomain;
 
+use crate::endpoints::metadata::group::keeps_up;
 use crate::endpoints::storage::two_disks::has_two_disks;
-use crate::status::space::{self, UsableSpace, active_code, domain_sizes};
+use crate::status::hardware;
+use crate::status::space::{self, MeasuredRatio, UsableSpace, active_code, domain_sizes};
 use crate::status::wording::{count, list, metadata_of, replace_disk, size, warning};
 
 /// Minimum number of failure domains to tolerate two failures, because a write needs two.
@@ -62,8 +68,11 @@ fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
 
     let code = active_code(status)
         .map(|code| format!("{code} on {} of raw space", size(status.disks.raw_bytes)));
-    let ratio =
-        usable.measured_ratio.map(|ratio| format!("the measured {ratio:.2} bytes for each byte"));
+    let ratio = usable.measured.map(|MeasuredRatio { ratio, raw_bytes }| {
+        let is_partial = raw_bytes < status.disks.raw_bytes;
+        let part = if is_partial { format!(" on {}", size(raw_bytes)) } else { String::new() };
+        format!("the measured {ratio:.2} bytes for each byte{part}")
+    });
     let assumptions: Vec<String> = code.into_iter().chain(ratio).collect();
     if !assumptions.is_empty() {
         text += &format!(" That assumes {}.", assumptions.join(", and "));
@@ -79,9 +88,11 @@ fn summary(status: &ClusterStatus, usable: &UsableSpace) -> Option<String> {
     Some(text)
 }
 
-/// Returns the fault tolerance if new objects have `replicas`. `None` if a service did not respond.
+/// Returns the fault tolerance if new objects have `replicas`. `None` if a service did not respond,
+/// or the hardware of a node is unknown.
 fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Option<Tolerance> {
-    let repair = status.repair.as_ref()?;
+    let shared = &status.shared_hardware;
+    let repair = status.repair.as_ref().filter(|_| shared.unknown.is_empty())?;
     let further = status.further_om_groups().map(|group| &group.raft);
     let groups = [&status.om_group, &status.scm_group].into_iter().chain(further);
     let groups = &groups.map(Option::as_ref).collect::<Option<Vec<_>>>()?[..];
@@ -109,6 +120,19 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
     let single_disks =
         if shares_device(status) { 0 } else { losses(FailureDomain::Disk, spare_voters) };
 
+    // Shared hardware takes several nodes with it, but they are all in one rack.
+    let of_shared = |sharing: &[Vec<HostPort>]| {
+        let in_rack = u32::from(widest == FailureDomain::Rack);
+        shared_losses(status, groups, sharing).max(in_rack).min(whole_nodes)
+    };
+    let machines =
+        if shared.machines.is_empty() { whole_nodes } else { of_shared(&shared.machines) };
+    let drives = if shared.disks.is_empty() {
+        single_disks.max(whole_nodes)
+    } else {
+        of_shared(&shared.disks)
+    };
+
     let except = match repair.redundancy.single {
         0 => "",
         _ => ", except for objects with one replica",
@@ -116,7 +140,7 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
     let any = |losses: u32, kind| {
         format!("Tolerates {}{except}", count(losses.into(), &format!("{kind} failure")))
     };
-    let (mut is_reduced, mut survives) = (false, None);
+    let (mut is_reduced, mut survives, mut stopped_nodes) = (false, None, 0);
     let sentence = if replicas == 1 {
         "No redundancy: objects have one replica".to_owned()
     } else if let Some(group) = groups.iter().find(|group| voters(group).count() == 1) {
@@ -127,9 +151,19 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
             "Redundancy is reduced: another {} failure may cause an outage",
             failing_unit(status)
         )
+    } else if widest > FailureDomain::Disk && machines > 0 {
+        (survives, stopped_nodes) = (Some(widest), whole_nodes);
+        any(if widest == FailureDomain::Node { machines } else { 1 }, widest)
     } else if widest > FailureDomain::Disk {
-        survives = Some(widest);
-        any(if widest == FailureDomain::Node { whole_nodes } else { 1 }, widest)
+        (survives, stopped_nodes) = ((drives > 0).then_some(FailureDomain::Disk), whole_nodes);
+        let stopped = count(whole_nodes.into(), "stopped node");
+        match drives {
+            0 => format!("Tolerates {stopped}{except}, but no disk or machine failure"),
+            _ => {
+                let failures = count(drives.into(), "disk failure");
+                format!("Tolerates {stopped} or {failures}{except}, but no machine failure")
+            }
+        }
     } else if shares_device(status) {
         "No redundancy: several directories are on the same device".to_owned()
     } else if is_pair {
@@ -140,7 +174,7 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
         any(single_disks, widest) + but
     };
 
-    let (disks, nodes) = survives.map_or((0, 0), |_| (single_disks.max(whole_nodes), whole_nodes));
+    let (disks, nodes) = survives.map_or((0, 0), |_| (drives, machines));
     Some(Tolerance {
         sentence,
         is_reduced,
@@ -148,9 +182,11 @@ fn assess(status: &ClusterStatus, replicas: usize, usable: &UsableSpace) -> Opti
         disks,
         disks_without_loss: match replicas > 1 && has_all_replicas && !shares_device(status) {
             true => disks.max(losses_survived(status, groups)),
-            false => 0,
+            false => disks,
         },
         nodes,
+        stopped_nodes,
+        shared_hardware: hardware::describe(status),
         voters: spare_voters,
         usable_bytes: usable.capacity_bytes,
         usable_free_bytes: usable.free_bytes,
@@ -216,6 +252,37 @@ fn metadata_losses<'a, P: Ord>(
     groups.iter().copied().map(of_group).min().unwrap_or(0)
 }
 
+/// Returns how many machines or disks can fail together, if each takes one of the groups of nodes in
+/// `sharing` with it, or a node that is in none. Assumes the worst case.
+fn shared_losses<'a>(
+    status: &'a ClusterStatus,
+    groups: &[&'a GroupInfo],
+    sharing: &'a [Vec<HostPort>],
+) -> u32 {
+    let unit_of = |node: &'a HostPort| {
+        let together = sharing.iter().find(|nodes| nodes.contains(node));
+        together.and_then(|nodes| nodes.first()).unwrap_or(node)
+    };
+
+    let in_use =
+        status.datanodes.iter().filter(|it| it.operational != OperationalInfo::Decommissioned);
+    let nodes = BTreeSet::from_iter(in_use.filter_map(|it| it.datanode.address.as_ref()));
+    let mut sizes: BTreeMap<&HostPort, usize> = BTreeMap::new();
+    for node in nodes {
+        *sizes.entry(unit_of(node)).or_default() += 1;
+    }
+    let mut sizes = Vec::from_iter(sizes.into_values());
+    sizes.sort_unstable();
+
+    let mut spare = Some(1 + usize::from(data_survives_two(status, FailureDomain::Node)));
+    let is_survived = |size: &&usize| {
+        spare = spare.and_then(|spare| spare.checked_sub(**size));
+        spare.is_some()
+    };
+    let of_data = sizes.iter().rev().take_while(is_survived).count() as u32;
+    of_data.min(metadata_losses(groups, |voter| unit_of(&voter.member.address)))
+}
+
 fn shares_device(status: &ClusterStatus) -> bool {
     // The file systems are known also of a node that has not reported to this leader of SCM yet.
     let mut users = BTreeMap::new();
@@ -227,6 +294,7 @@ fn shares_device(status: &ClusterStatus) -> bool {
         })
     };
     status.disk_set.as_ref().is_some_and(|set| !set.on_one_device.is_empty())
+        || !status.shared_hardware.disks.is_empty()
         || (failure_domain(status) == FailureDomain::Disk
             && status.datanodes.iter().any(&mut has_other_user))
 }
@@ -279,7 +347,12 @@ fn widest_survived(
         let reported = status.racks.get(&voter.member.address.to_string());
         reported.or(beside.map(|info| &info.rack)).filter(|rack| !rack.is_empty())
     };
+    let is_in_one_rack = |nodes: &Vec<HostPort>| {
+        let racks = nodes.iter().map(|node| status.racks.get(&node.to_string()));
+        BTreeSet::from_iter(racks).len() == 1
+    };
     let survives_rack = failure_domain(status) == FailureDomain::Rack
+        && status.shared_hardware.machines.iter().all(is_in_one_rack)
         && repair.misplaced == 0
         && status.datanodes.iter().all(|info| !info.rack.is_empty())
         && groups.iter().copied().flat_map(voters).all(|voter| rack_of(voter).is_some())
@@ -294,11 +367,6 @@ fn widest_survived(
 
 fn voters(group: &GroupInfo) -> impl Iterator<Item = &MemberInfo> {
     group.members.iter().filter(|info| info.role == MemberRole::Voter)
-}
-
-/// Whether a voter is healthy and up to date, so that it counts toward a quorum.
-fn keeps_up(voter: &MemberInfo) -> bool {
-    voter.is_active == Some(true) && !voter.is_behind && !voter.is_full
 }
 
 /// Returns the problem of a group whose voters are too few, or too many of them on one node.
@@ -363,14 +431,12 @@ pub(crate) fn disk_problems(status: &ClusterStatus) -> Vec<Problem> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::collections::BTreeSet;
-
     use uuid::Uuid;
     use wire::cluster::group::Member;
     use wire::cluster::node::LivenessInfo;
     use wire::ids::DatanodeId;
     use wire::scm::DiskReport;
-    use wire::scm::operator::{CodingInfo, OperationalInfo, Redundancy, ScmOverview};
+    use wire::scm::operator::{CodingInfo, Redundancy, ScmOverview};
     use wire::storage::block::DatanodeAddress;
     use wire::storage::domain::DiskSetStatus;
 
@@ -594,6 +660,58 @@ pub(crate) mod tests {
             datanode.disks[0].file_system = Some("shared".to_owned());
         }
         assert!(shares_device(&status));
+    }
+
+    #[test]
+    fn nodes_that_share_hardware_fail_together() {
+        use FailureDomain::{Node, Rack};
+        let groups = |text: &str| {
+            let address = |node: char| format!("{node}:1").parse().unwrap();
+            text.split_whitespace().map(|nodes| nodes.chars().map(address).collect()).collect()
+        };
+        let nothing = "1 stopped node, but no disk or machine failure";
+        let only_disk = "1 stopped node or 1 disk failure, but no machine failure";
+
+        for (domain, nodes, voters, machines, disks, expected, sentence) in [
+            (Node, "abc", "abc", "abc", "abc", (0, 0), nothing),
+            (Node, "abc", "abc", "abc", "ab", (0, 0), nothing),
+            (Node, "abc", "abc", "abc", "", (1, 0), only_disk),
+            (Node, "abc", "abc", "bc", "", (1, 0), only_disk),
+            (Rack, "abc", "abc", "bc", "", (1, 0), only_disk),
+            (Node, "abcd", "abc", "cd", "cd", (1, 1), "1 node failure"),
+            (Node, "abcd", "abc", "bc", "", (1, 0), only_disk),
+            (Node, "abcde", "abcde", "ab cd", "", (2, 1), "1 node failure"),
+            (Node, "abcdef", "abc", "def", "def", (0, 0), nothing),
+        ] {
+            let mut status = storing(cluster(domain, nodes, voters), Replication::Three);
+            status.racks = nodes.chars().map(|it| (format!("{it}:1"), it.to_string())).collect();
+            status.shared_hardware.machines = groups(machines);
+            status.shared_hardware.disks = groups(disks);
+
+            assert_eq!(losses(&status), expected, "{nodes} {machines} {disks}");
+            let summary = summary(&status);
+            assert!(summary.starts_with(&format!("Tolerates {sentence};")), "{summary}");
+            assert_eq!(problems(&status), [""; 0]);
+        }
+
+        let mut status = cluster(Node, "abc", "abc");
+        status.shared_hardware.unknown.push("c:1".parse().unwrap());
+        assert_eq!(concluded(&status).tolerance, None);
+    }
+
+    #[test]
+    fn a_few_objects_do_not_change_the_capacity_of_a_large_store() {
+        let coded = Replication::Coded("rs-4-2".parse().unwrap());
+        let mut status = storing(cluster(FailureDomain::Disk, "aaaaaa", "aaaaa"), coded);
+        for datanode in &mut status.datanodes {
+            datanode.disks[0].capacity_bytes = 36 << 40;
+        }
+        let stored = &mut status.coding.as_mut().unwrap().stored[0];
+        (stored.data_bytes, stored.raw_bytes) = (40 << 20, 72 << 20);
+
+        let lost_bytes = (144 << 40) - concluded(&status).tolerance.unwrap().usable_bytes;
+        assert!((1..100 << 20).contains(&lost_bytes), "{lost_bytes}");
+        assert!(summary(&status).contains("the measured 1.80 bytes for each byte on 720 MiB."));
     }
 
     #[test]

@@ -394,6 +394,20 @@ pub struct TargetInfo {
     /// Whether it is a webhook with a bearer token or basic authentication.
     #[serde(default)]
     pub has_authorization: bool,
+    /// The last alert or test that a running node has sent to it, if it gets alerts. `None` if there
+    /// was none, so that it is not known to work.
+    #[serde(default)]
+    pub last_alert: Option<AlertDelivery>,
+}
+
+/// The outcome of sending an alert or a test to a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AlertDelivery {
+    /// When it was sent.
+    pub time_ms: UnixMs,
+    /// Why it failed. `None` if the target accepted it.
+    pub error: Option<String>,
 }
 
 /// How far a bucket's changes have reached a target.

@@ -5,7 +5,7 @@
 //! or if it has been down since before release 0.5.0. Such datanodes count as one node if they have
 //! the same address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -109,7 +109,7 @@ pub struct UnusedDisk {
     pub why: String,
 }
 
-/// The hardware of a process, as reported to SCM.
+/// The hardware of a process and the state of its ports, as reported to SCM.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeHardware {
     /// Its rack. Empty if it has none.
@@ -126,6 +126,56 @@ pub struct NodeHardware {
     pub started_ms: Option<UnixMs>,
     /// Where clients reach it, if it is a node of a cluster and serves S3.
     pub urls: Option<NodeUrls>,
+    /// An id that all processes of its machine share. `None` if the system has none.
+    pub machine: Option<String>,
+    /// The devices below its working disks. The names are unique only within its machine.
+    pub devices: BTreeSet<String>,
+    /// The certificates of its ports that use TLS.
+    pub certificates: Vec<PortCertificate>,
+    /// Its last attempt to send an alert to each target, by the target's name.
+    pub alerts: BTreeMap<String, AlertAttempt>,
+}
+
+/// Returns the groups of disks or nodes that fail together, given the hardware that each depends
+/// on. Sharing is transitive. One that shares nothing is in no group.
+pub fn failing_together<T: Ord, H: Ord>(
+    users: impl IntoIterator<Item = (T, BTreeSet<H>)>,
+) -> Vec<Vec<T>> {
+    let mut groups: Vec<(BTreeSet<T>, BTreeSet<H>)> = Vec::new();
+    for (user, mut hardware) in users {
+        let mut members = BTreeSet::from([user]);
+        let joined = Vec::from_iter(groups.extract_if(.., |(_, it)| !it.is_disjoint(&hardware)));
+        for (others, theirs) in joined {
+            members.extend(others);
+            hardware.extend(theirs);
+        }
+        groups.push((members, hardware));
+    }
+
+    groups.retain(|(members, _)| members.len() > 1);
+    groups.into_iter().map(|(members, _)| Vec::from_iter(members)).collect()
+}
+
+/// The period in which all certificates that a port presents are valid.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortCertificate {
+    /// `s3`, `admin`, `console` or `internal`.
+    pub port: String,
+    /// The start of the period.
+    pub not_before_ms: UnixMs,
+    /// Its end.
+    pub not_after_ms: UnixMs,
+}
+
+/// A node's attempt to send an alert or a test to a target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlertAttempt {
+    /// A digest of the target's URL and secrets. The attempt says nothing about other ones.
+    pub target_digest: [u8; 32],
+    /// When it ended.
+    pub time_ms: UnixMs,
+    /// Why it failed. `None` if the target accepted the message.
+    pub error: Option<String>,
 }
 
 /// The URLs at which clients on other machines reach a node.

@@ -3,15 +3,17 @@
 use admin_api::{
     ListTargetFailures, Page, Reason, SetTarget, TargetFailure, TargetTestResult, TestTarget,
 };
+use wire::cluster::upgrade::{ListProcesses, ProcessInfo};
 use wire::ids::SubscriptionId;
 use wire::names::KeyName;
 use wire::om::{
-    CHANGES_PER_PAGE, ChangeTarget, FailedDelivery, FailureId, GetTarget, ListFailures,
-    ListTargets, PutTarget, SubscriptionStatus, TargetAction, TargetInfo, TargetKind, account_id,
-    sequence_text,
+    AlertDelivery, CHANGES_PER_PAGE, ChangeTarget, FailedDelivery, FailureId, GetAlerts, GetTarget,
+    ListFailures, ListTargets, PutTarget, SubscriptionStatus, TargetAction, TargetInfo, TargetKind,
+    account_id, sequence_text,
 };
 
-use crate::context::AdminContext;
+use crate::context::alert_log::digest;
+use crate::context::{AdminContext, with_timeout};
 use crate::endpoints::accounts::iam::find_account;
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
@@ -30,9 +32,38 @@ async fn list(
     context: &AdminContext,
     request: admin_api::ListTargets,
 ) -> ApiResult<Vec<TargetInfo>> {
-    match request.allow_partial {
-        true => Ok(context.om_partial(ListTargets {}).await?.0),
-        false => context.om(ListTargets {}).await,
+    let mut targets = match request.allow_partial {
+        true => context.om_partial(ListTargets {}).await?.0,
+        false => context.om(ListTargets {}).await?,
+    };
+    add_last_alerts(context, &mut targets).await;
+    Ok(targets)
+}
+
+/// Fills in `last_alert` of the targets. It stays unknown if OM or SCM does not respond.
+pub(crate) async fn add_last_alerts(context: &AdminContext, targets: &mut [TargetInfo]) {
+    if !targets.iter().any(|target| target.settings.gets_alerts()) {
+        return;
+    }
+    let (Ok(state), Ok(processes)) = futures_util::join!(
+        with_timeout(context.om(GetAlerts {})),
+        with_timeout(context.scm(ListProcesses {}))
+    ) else {
+        return;
+    };
+
+    // SCM learns of this node's own attempts up to a second later.
+    let own = context.alert_log.get().map(|log| log.attempts());
+    let reported = processes.into_iter().map(|ProcessInfo { hardware, .. }| hardware.alerts);
+    let logs = Vec::from_iter(reported.chain(own));
+
+    for target in targets {
+        let current = state.targets.get(&target.name).map(digest);
+        let attempts = logs.iter().filter_map(|log| log.get(&target.name));
+        let attempts = attempts.filter(|it| Some(it.target_digest) == current);
+        target.last_alert = attempts
+            .max_by_key(|it| it.time_ms)
+            .map(|it| AlertDelivery { time_ms: it.time_ms, error: it.error.clone() });
     }
 }
 
@@ -89,7 +120,11 @@ async fn test(context: &AdminContext, request: TestTarget) -> ApiResult<TargetTe
 
     let send = context.test_event_sender.get();
     let send = send.ok_or_else(|| ApiError::NoRoute("test of targets on this node".to_owned()))?;
-    Ok(TargetTestResult { error: send(target).await.err() })
+    let outcome = send(target.clone()).await;
+    if let Some(log) = context.alert_log.get().filter(|_| target.settings.gets_alerts()) {
+        log.record(&name, &target, &outcome);
+    }
+    Ok(TargetTestResult { error: outcome.err() })
 }
 
 async fn find(context: &AdminContext, name: &str) -> ApiResult<TargetInfo> {

@@ -101,6 +101,11 @@ fn fault_tolerance_loss(group: &GroupInfo, raft_id: u64) -> Option<String> {
     })
 }
 
+/// Whether a voter is known to be healthy and up to date, so that it counts toward a quorum.
+pub(crate) fn keeps_up(voter: &MemberInfo) -> bool {
+    voter.is_active == Some(true) && !voter.is_behind && !voter.is_full
+}
+
 /// Returns the reason not to stop `node`: it has a voter, and the healthy voters on the nodes that
 /// keep running are no majority. `may_stop` says which nodes do not keep running.
 pub(crate) fn quorum_loss(
@@ -109,9 +114,8 @@ pub(crate) fn quorum_loss(
     may_stop: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let voters = || group.members.iter().filter(|member| member.role == MemberRole::Voter);
-    let remains = |member: &&MemberInfo| {
-        member.is_active != Some(false) && !may_stop(node_of(&member.member.node))
-    };
+    let remains =
+        |member: &&MemberInfo| keeps_up(member) && !may_stop(node_of(&member.member.node));
     let (remaining, all) = (voters().filter(remains).count(), voters().count());
     let has_voter = voters().any(|member| node_of(&member.member.node) == node);
 

@@ -1,9 +1,8 @@
 //! Routes for nodes. Changing a node's state changes that of all its disks. The routes for single
-//! disks are in `storage::scm`.
+//! disks are in `storage::scm`, and those that start maintenance in `status::maintenance`.
 
 use admin_api::{
-    DrainNode, GetNode, GetNodes, NodeStatus, Reason, RemoveNode, ResumeNode, Service,
-    StartNodeMaintenance, node_of,
+    DrainNode, GetNode, GetNodes, NodeStatus, Reason, RemoveNode, ResumeNode, Service, node_of,
 };
 use futures_util::try_join;
 use wire::cluster::group::GroupInfo;
@@ -14,7 +13,6 @@ use wire::scm::operator::{
 
 use crate::context::{AdminContext, with_timeout};
 use crate::endpoints::metadata::group;
-use crate::endpoints::storage::scm;
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
 
@@ -23,7 +21,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(list),
         Route::new(get),
         Route::new(drain),
-        Route::new(maintenance),
         Route::new(resume),
         Route::new(remove),
     ]
@@ -120,7 +117,7 @@ pub(crate) async fn find(
 }
 
 /// Finds a node whose state may be changed.
-async fn find_member(context: &AdminContext, text: &str) -> ApiResult<NodeStatus> {
+pub(crate) async fn find_member(context: &AdminContext, text: &str) -> ApiResult<NodeStatus> {
     let found = find(context, text, true).await?;
     if found.node.state == NodeState::Removed {
         let message = format!("node {} was removed from the cluster", found.node.name);
@@ -145,7 +142,7 @@ fn is_leaving(disk: &DatanodeInfo) -> bool {
 
 /// Changes the disks of a node that are not being drained. If SCM rejects one, those that were in
 /// service before return to service.
-async fn take_out(
+pub(crate) async fn take_out(
     context: &AdminContext,
     node: NodeStatus,
     change: DatanodeChange,
@@ -167,22 +164,6 @@ async fn take_out(
 async fn drain(context: &AdminContext, request: DrainNode) -> ApiResult<NodeStatus> {
     let node = find_member(context, &request.id).await?;
     take_out(context, node, DatanodeChange::Decommission, request.force).await
-}
-
-async fn maintenance(
-    context: &AdminContext,
-    request: StartNodeMaintenance,
-) -> ApiResult<NodeStatus> {
-    let found = find_member(context, &request.id).await?;
-    if matches!(found.node.state, NodeState::Draining | NodeState::Drained) {
-        let message = format!("node {} is being drained. Cancel that first", found.node.name);
-        return Err(ApiError::Conflict(Reason::NodeUnavailable, message));
-    }
-    if !request.force && found.node.address.is_some() {
-        scm::check_quorums(context, &found.node.name, &found.node.datanodes).await?;
-    }
-    let change = DatanodeChange::Maintenance { until_ms: request.until_ms };
-    take_out(context, found, change, request.force).await
 }
 
 async fn resume(context: &AdminContext, request: ResumeNode) -> ApiResult<NodeStatus> {

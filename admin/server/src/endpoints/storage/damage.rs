@@ -6,6 +6,8 @@
 //! * *At risk*: some copy of a block is corrupt or missing, and repair has not yet restored it.
 //! * *Under-replicated*: the object is in a container with too few replicas.
 //!
+//! The report says what it could not check, such as the objects on a disk that does not report.
+//!
 //! It also lists corrupt rows in OM's database. If no other OM replica has an intact copy of such a
 //! row, the only remedy is to delete the object.
 
@@ -18,7 +20,7 @@ use wire::limits::PAGE_MAX;
 use wire::om::operator::{DeleteDamagedKey, ListContainerKeys, ListDamagedRows, ListKeysOfBlocks};
 use wire::scm::operator::{
     ContainerDetails, ContainerHealth, DamageScope, DatanodeInfo, GetContainers, ListContainers,
-    ListDatanodes, ListUnreadableBlocks, ReplicaInfo,
+    ListDatanodes, ListUnreadableBlocks, RepairInfo, ReplicaInfo,
 };
 use wire::storage::reconcile::GetRestoreUnconfirmed;
 
@@ -35,10 +37,11 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
-    // This is asked first, because the scan may finish between two of the lists.
+    // These are asked first, because the scan may finish, or a disk report, between two lists.
     let repair = context.scm(wire::scm::operator::GetRepair {}).await?;
-    let is_scan_incomplete = repair.redundancy.is_scan_incomplete;
-    let mut damage = Damage { is_scan_incomplete, ..find(context, KEYS_MAX).await? };
+    let datanodes = context.scm(ListDatanodes {}).await?;
+    let mut damage = find(context, KEYS_MAX).await?;
+    add_unchecked(&mut damage, &repair, &datanodes);
     let mut keys = under_replicated_keys(context, &damage.silent_om_groups).await?;
 
     let worse = [&damage.unreadable_keys, &damage.unreachable.keys, &damage.at_risk.keys];
@@ -46,6 +49,17 @@ async fn get(context: &AdminContext, _: GetDamage) -> ApiResult<Damage> {
     keys.truncate(KEYS_MAX);
     damage.under_replicated = keys;
     Ok(damage)
+}
+
+/// Records what the lists of a report may lack. SCM trusts a disk until it is dead, so that a restart
+/// causes no copies, and knows no damage on it until then.
+pub(crate) fn add_unchecked(damage: &mut Damage, repair: &RepairInfo, datanodes: &[DatanodeInfo]) {
+    let silent = datanodes.iter().filter(|datanode| {
+        datanode.containers > 0
+            && !matches!(datanode.liveness, LivenessInfo::Live | LivenessInfo::Dead)
+    });
+    damage.silent_disks = silent.map(|datanode| datanode.node.clone()).collect();
+    damage.is_scan_incomplete = repair.redundancy.is_scan_incomplete;
 }
 
 async fn under_replicated_keys(context: &AdminContext, silent: &[OmGroupId]) -> ApiResult<KeyList> {
@@ -106,6 +120,7 @@ pub(crate) async fn find(context: &AdminContext, enough: usize) -> ApiResult<Dam
         undecryptable: undecryptable.into_list(),
         is_checking_encryption: encrypted.is_pending,
         is_scan_incomplete: false,
+        silent_disks: Vec::new(),
         under_replicated: KeyList::default(),
         silent_om_groups: silent,
     })

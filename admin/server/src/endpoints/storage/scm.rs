@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use admin_api::{
     CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
     GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page, Reason,
-    RecommissionDatanode, Service, StartMaintenance, node_of,
+    RecommissionDatanode,
 };
 use wire::cluster::node::LivenessInfo;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::limits::PAGE_MAX;
-use wire::om::OmGroupInfo;
 use wire::scm::ContainerState;
 use wire::scm::operator::{
     self, ContainerDetails, DamageScope, DatanodeChange, DatanodeInfo, GetContainers, GetRepair,
@@ -22,7 +21,6 @@ use wire::storage::erasure::SetCoding;
 
 use super::two_disks::{accept_two_replicas, is_pair};
 use crate::context::{AdminContext, page_size};
-use crate::endpoints::metadata::group;
 use crate::endpoints::storage::damage;
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
@@ -42,7 +40,6 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::new(get_repair),
         Route::new(get_datanode),
         Route::new(decommission),
-        Route::new(maintenance),
         Route::new(recommission),
         Route::new(forget),
         Route::new(loss),
@@ -76,7 +73,7 @@ async fn find(context: &AdminContext, text: &str) -> ApiResult<DatanodeInfo> {
 
 /// Finds a datanode like `find`. If several have the name, takes the only one that `prefer`
 /// accepts. This happens when a wiped machine registers again with its old name and a new id.
-async fn find_among(
+pub(crate) async fn find_among(
     context: &AdminContext,
     text: &str,
     prefer: impl Fn(&DatanodeInfo) -> bool,
@@ -107,7 +104,7 @@ async fn find_among(
     }
 }
 
-async fn set(
+pub(crate) async fn set(
     context: &AdminContext,
     id: &str,
     change: DatanodeChange,
@@ -127,54 +124,6 @@ async fn decommission(
     set(context, &request.id, DatanodeChange::Decommission, request.force).await
 }
 
-async fn maintenance(
-    context: &AdminContext,
-    request: StartMaintenance,
-) -> ApiResult<DatanodeChanged> {
-    if !request.force {
-        let disk = find_among(context, &request.id, |it| !is_removable(it)).await?;
-        if disk.datanode.address.is_some() {
-            check_quorums(context, node_of(&disk.node), &[disk.datanode.id]).await?;
-        }
-    }
-    let change = DatanodeChange::Maintenance { until_ms: request.until_ms };
-    set(context, &request.id, change, request.force).await
-}
-
-/// Rejects maintenance for the last disks of a node, if a Raft group would have no quorum without the
-/// nodes in maintenance. SCM checks only the replicas of containers.
-pub(crate) async fn check_quorums(
-    context: &AdminContext,
-    node: &str,
-    leaving: &[DatanodeId],
-) -> ApiResult<()> {
-    let all = context.scm(ListDatanodes {}).await?;
-    let is_leaving = |it: &DatanodeInfo| {
-        use OperationalInfo::{EnteringMaintenance, Maintenance};
-        leaving.contains(&it.datanode.id)
-            || matches!(it.operational, EnteringMaintenance | Maintenance)
-    };
-    let may_stop = |name: &str| {
-        let own = || all.iter().filter(|it| node_of(&it.node) == name);
-        (name == node || own().any(is_leaving))
-            && own().all(|it| is_leaving(it) || is_removable(it))
-    };
-    if !may_stop(node) {
-        return Ok(());
-    }
-
-    // A group that is down must not prevent maintenance of the nodes that it does not use.
-    let may_use_node = |it: &OmGroupInfo| it.id.is_first() || it.record.members.contains_key(node);
-    let om_groups = context.om_groups().await?.into_iter().filter(may_use_node);
-    for service in om_groups.map(|it| Service::Om(it.id)).chain([Service::Scm]) {
-        let info = group::info(context, service).await?;
-        if let Some(refusal) = group::quorum_loss(&info, node, may_stop) {
-            return Err(ApiError::Conflict(Reason::ToleranceLost, refusal));
-        }
-    }
-    Ok(())
-}
-
 async fn recommission(
     context: &AdminContext,
     request: RecommissionDatanode,
@@ -183,7 +132,7 @@ async fn recommission(
 }
 
 /// Returns whether a datanode could be forgotten.
-fn is_removable(datanode: &DatanodeInfo) -> bool {
+pub(crate) fn is_removable(datanode: &DatanodeInfo) -> bool {
     datanode.liveness == LivenessInfo::Dead
         || datanode.operational == OperationalInfo::Decommissioned
 }

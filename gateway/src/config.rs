@@ -60,6 +60,8 @@ pub struct GatewayConfig {
     pub cluster_key: Option<wire::cluster_key::ClusterKey>,
     /// Verifies the tokens of OpenID Connect providers. None: all such tokens are rejected.
     pub web_tokens: Option<Arc<dyn WebTokenVerifier>>,
+    /// Says whether this node may be stopped. None: it never may.
+    pub stop_check: Option<Arc<dyn crate::stop_check::StopCheck>>,
     /// The canonical id of the first account, whose root is the root user.
     pub first_account: Option<UserId>,
     /// Names that only the first account may give to a bucket.
@@ -176,6 +178,7 @@ impl Default for GatewayConfig {
             key_service: None,
             cluster_key: None,
             web_tokens: None,
+            stop_check: None,
             first_account: None,
             reserved_buckets: Vec::new(),
             domains: vec!["localhost".to_owned()],

@@ -427,7 +427,8 @@ impl DiskIo for Directory {
             let boot_id = system::kernel_text("/proc/sys/kernel/random/boot_id");
             boot_id.map_or_else(|| wire::random::u64().to_string(), |id| id.trim().to_owned())
         });
-        Some(format!("{}/{}", *MACHINE, self.device))
+        let number = crate::drive::pool_number(&self.path).unwrap_or(self.device);
+        Some(format!("{}/{number}", *MACHINE))
     }
 
     fn is_rotating(&self) -> bool {

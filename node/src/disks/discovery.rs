@@ -315,8 +315,8 @@ async fn discover_directory(
         discovered.to_found = config.groups().filter(|group| !has_moved(group)).collect();
     }
     let dir_info = DirectoryInfo { path: dir.clone(), ..DirectoryInfo::default() };
-    let (id, drive) = (Uuid::nil(), describe_drive(dir));
-    discovered.disks.push(AdoptedDisk { id, dir_info, io: None, device: 0, drive });
+    let (id, device, drive) = (Uuid::nil(), drive_of(dir)?, describe_drive(dir));
+    discovered.disks.push(AdoptedDisk { id, dir_info, io: None, device, drive });
     Ok(discovered)
 }
 

@@ -11,7 +11,8 @@
 //! * If verification fails with a cached signing key, the key is fetched again before the request
 //!   is rejected.
 //! * Wrong signatures are rate-limited. Each comparison is counted before the request next awaits,
-//!   so concurrent guesses cannot bypass the limit.
+//!   so concurrent guesses cannot bypass the limit. A signature that is right for another method or
+//!   port is rejected like a wrong one, but not counted.
 
 use std::sync::Arc;
 
@@ -347,8 +348,16 @@ pub(crate) async fn authenticate(
                 }
                 SignedContent::Policy(form) => presented.verify_policy(&form.policy, key),
             };
+            let is_misdirected = |key: &SigningKey| match signed {
+                SignedContent::Head(parts, _) | SignedContent::Form(_, parts, _) => {
+                    presented.is_misdirected(parts, key)
+                }
+                SignedContent::Policy(_) => false,
+            };
             let mut verify_cached = |cached: Arc<CachedSigningKey>| {
-                attempt.record(verify(&cached.key).map(|verified| (verified, cached)))
+                let compared =
+                    attempt.record_unless(verify(&cached.key), || is_misdirected(&cached.key));
+                compared.map(|compared| compared.map(|verified| (verified, cached)))
             };
 
             // An expired key may have been replaced by one with the same id and secret.
@@ -361,7 +370,11 @@ pub(crate) async fn authenticate(
                     match Box::pin(fetch_signing_key(gateway, &scope.into_owned())).await? {
                         Some(cached) => verify_cached(cached)??,
                         None => {
-                            let decoy = || verify(&SigningKey::decoy()).map(drop);
+                            let key = SigningKey::decoy();
+                            let decoy = || {
+                                std::hint::black_box(is_misdirected(&key));
+                                verify(&key).map(drop)
+                            };
                             return Err(unknown_key(attempt, presented.access_key(), decoy));
                         }
                     }
@@ -402,13 +415,17 @@ pub(crate) async fn authenticate(
                 candidates.push((string, signed));
             }
 
+            let is_misdirected = candidates.iter().any(|(_, signed)| {
+                signed.for_other_methods.iter().any(|other| presented.is_signature(other))
+            });
+
             // The first string is the one that S3 documents, so its error is reported.
             let compared = candidates
                 .into_iter()
                 .map(|(string, signed)| Ok((presented.check(&string, &signed.signature)?, signed)))
                 .reduce(|first, next| if next.is_ok() { next } else { first });
-            let (verified, signed) =
-                attempt.record(compared.unwrap_or(Err(AuthError::AccessDenied)))??;
+            let compared = compared.unwrap_or(Err(AuthError::AccessDenied));
+            let (verified, signed) = attempt.record_unless(compared, || is_misdirected)??;
 
             let (access_key, version) = (presented.access_key(), signed.access_version);
             let signer = gateway.signers.of(access_key, signed.user, signed.credential, version);

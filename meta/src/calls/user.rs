@@ -7,8 +7,8 @@
 use rpc::service::CallError;
 use store::ReadView;
 use wire::om::{
-    FindUsers, GetSigningKey, KeyOrigin, Rejection, Secret, SignV2, SignedV2, SigningKey, UserInfo,
-    UserName, account_id,
+    FindUsers, GetSigningKey, KeyOrigin, Rejection, SIGNED_METHODS, Secret, SignV2, SignedV2,
+    SigningKey, UserInfo, UserName, account_id,
 };
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
@@ -56,7 +56,17 @@ impl Handle for SignV2 {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SignedV2, CallError> {
         let (secret, signer, access_version) =
             om.secret(memory, &self.access_key, self.token).await?;
+
+        // The policy of a form has a single line, and no method.
+        let mut for_other_methods = Vec::new();
+        if let Some((method, rest)) = self.string_to_sign.split_once('\n') {
+            let others = SIGNED_METHODS.into_iter().filter(|other| *other != method);
+            let sign = |other| seal::sign_v2(&secret, &format!("{other}\n{rest}"));
+            for_other_methods.extend(others.map(sign));
+        }
+
         Ok(SignedV2 {
+            for_other_methods,
             user: signer.account.into_info(),
             signature: seal::sign_v2(&secret, &self.string_to_sign),
             access_version,

@@ -272,10 +272,10 @@ impl AdminVerifier {
             (key.ok_or_else(wrong)?, None)
         } else {
             let token = auth::session_token(head).map_err(|_| wrong())?.map(Secret);
-            let Some(found) = find_member(accounts, &presented, token, now_ms).await? else {
+            let Some(found) = find_key(accounts.0, &presented, token).await? else {
                 // The console has already verified the secret, and checks on each page load whether
-                // its user is an operator. Counting that as a failure would lock a tenant's key out
-                // of S3.
+                // its user is an operator. Counting a session that has ended as a failure would
+                // lock its key out of S3.
                 if !sender.is_console {
                     attempt.record_unknown_key()?;
                 }
@@ -283,7 +283,15 @@ impl AdminVerifier {
             };
             (auth::SigningKey::from_bytes(found.key), Some(found))
         };
-        attempt.record(presented.verify(head, &key))?.map_err(|_| wrong())?;
+        let compared = presented.verify(head, &key);
+        attempt
+            .record_unless(compared, || presented.is_misdirected(head, &key))?
+            .map_err(|_| wrong())?;
+
+        // This comes after the comparison, so that a tenant's correct key is not counted as a guess.
+        if caller.as_ref().is_some_and(|found| !is_member(found, accounts.1, now_ms)) {
+            return Err(wrong());
+        }
 
         let auth::PayloadMode::Signed(hash) = presented.payload() else {
             return Err(ApiError::Unauthenticated(
@@ -309,13 +317,11 @@ impl AdminVerifier {
     }
 }
 
-/// Asks OM for the signing key of credentials. Returns None unless they are valid now and belong to
-/// the first account.
-async fn find_member(
-    (om, first_account): Accounts<'_>,
+/// Asks OM for the signing key of credentials. Returns None if OM rejects them.
+async fn find_key(
+    om: &dyn OmService,
     presented: &auth::SignatureV4,
     token: Option<Secret>,
-    now_ms: UnixMs,
 ) -> Result<Option<wire::om::SigningKey>, ApiError> {
     let request = GetSigningKey {
         access_key: presented.access_key().to_owned(),
@@ -324,24 +330,25 @@ async fn find_member(
         service: presented.service().to_owned(),
         token,
     };
-    let found = match call_om(om, request).await {
-        Ok(found) => found,
-        Err(closed @ CallError::Rejected(wire::om::Rejection::Closed)) => {
-            return Err(ApiError::om(closed));
-        }
-        Err(CallError::Rejected(_)) => return Ok(None),
+    match call_om(om, request).await {
+        Ok(found) => Ok(Some(found)),
+        Err(closed @ CallError::Rejected(wire::om::Rejection::Closed)) => Err(ApiError::om(closed)),
+        Err(CallError::Rejected(_)) => Ok(None),
         // The caller is not authenticated yet, so it gets no details.
         Err(CallError::Failed(failure)) => {
             let message = "users cannot be verified now; root and the cluster key still work";
             let failure = wire::status::Failure::new(failure.status, message);
-            return Err(ApiError::Failed { service: "om", failure });
+            Err(ApiError::Failed { service: "om", failure })
         }
-    };
+    }
+}
 
+/// Returns whether credentials are valid now and belong to the first account.
+fn is_member(found: &wire::om::SigningKey, first_account: &UserId, now_ms: UnixMs) -> bool {
     let is_valid = found.credential.as_ref().is_some_and(|credential| {
         credential.expires_ms.is_none_or(|expires_ms| now_ms < expires_ms)
     });
-    Ok((is_valid && found.user.id == *first_account).then_some(found))
+    is_valid && found.user.id == *first_account
 }
 
 /// Returns the caller with these verified credentials, and records the use of its key.
@@ -351,7 +358,7 @@ async fn member(
     found: wire::om::SigningKey,
     now_ms: UnixMs,
 ) -> AdminCaller {
-    let credential = found.credential.expect("`find_member` has checked it");
+    let credential = found.credential.expect("`is_member` has checked it");
     let is_due = credential.last_used_ms.is_none_or(|ms| now_ms >= ms + KEY_USE_INTERVAL_MS);
     if is_due && credential.principal.session.is_none() {
         // The call must also work while OM's disk is full.

@@ -8,6 +8,7 @@ pub(crate) mod canonical;
 pub(crate) mod chunk;
 pub(crate) mod form;
 pub(crate) mod key;
+pub(crate) mod misdirected;
 pub(crate) mod parse;
 pub(crate) mod payload;
 pub(crate) mod settings;

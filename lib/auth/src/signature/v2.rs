@@ -240,6 +240,11 @@ impl SignatureV2 {
         pairs.map(|(resource, ending)| self.string_to_sign(parts, resource, ending)).collect()
     }
 
+    /// Returns whether the request has this signature.
+    pub fn is_signature(&self, signature: &[u8; 20]) -> bool {
+        same_signature(STANDARD.encode(signature).as_bytes(), self.signature.as_bytes())
+    }
+
     /// Compares the signature with the correct one for `string_to_sign`, which is
     /// one of [`Self::strings_to_sign`].
     pub fn check(
@@ -247,8 +252,7 @@ impl SignatureV2 {
         string_to_sign: &str,
         right_signature: &[u8; 20],
     ) -> Result<VerifiedRequest, AuthError> {
-        let computed = STANDARD.encode(right_signature);
-        if same_signature(computed.as_bytes(), self.signature.as_bytes()) {
+        if self.is_signature(right_signature) {
             let signature = SignatureInfo { scheme: self.scheme, signed_ms: self.signed_ms };
             return Ok(VerifiedRequest::new(signature, &self.payload, None));
         }

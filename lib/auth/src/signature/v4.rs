@@ -24,6 +24,7 @@ use crate::sha256::{Sha256, hex_digits};
 use crate::signature::canonical::{UriForm, canonical_request, hoisted_value};
 use crate::signature::chunk::ChunkSigner;
 use crate::signature::key::{SigningKey, same_signature};
+use crate::signature::misdirected;
 use crate::signature::parse::{self, X_AMZ_CONTENT_SHA256, split_ascii, split_once_ascii};
 use crate::signature::payload::{EMPTY_SHA256, PayloadMode};
 use crate::signature::settings::{PRESIGN_EXPIRES_S_MAX, SignatureSettings};
@@ -315,6 +316,18 @@ impl SignatureV4 {
         };
         let verified = verified.ok_or(mismatch)?;
         Ok(if has_lost_length { verified.with_lost_empty_length() } else { verified })
+    }
+
+    /// Returns whether a signature that [`Self::verify`] has rejected is right for the same request
+    /// with another method or port. It is then no guess of the secret.
+    pub fn is_misdirected(&self, parts: &Parts, key: &SigningKey) -> bool {
+        let canonical =
+            |form| canonical_request(parts, self.signed_headers(), self.payload.text(), form);
+        let mut forms = vec![canonical(UriForm::Recoded), canonical(UriForm::Raw)];
+        forms.dedup();
+
+        let mut variants = forms.iter().flat_map(|form| misdirected::variants(parts, form));
+        variants.any(|variant| self.is_signed(&variant, key))
     }
 
     /// Returns whether a proxy may have dropped a signed `Content-Length: 0`. The body must be

@@ -6,6 +6,9 @@
 //! ends. That includes correctly signed ones, because the response would otherwise still reveal a
 //! correct guess. A failure in the web console counts as 10, and an IPv6 /64 as one address.
 //!
+//! Only guesses count. A signature that proves the secret is not one, even if its request is
+//! rejected because it was meant for another method or port.
+//!
 //! Invariants:
 //! * A failure is counted before the caller can act on it. So neither parallel connections nor an
 //!   early disconnect gain extra guesses.
@@ -141,6 +144,17 @@ impl AuthAttempt<'_> {
             (false, Some(_)) => {}
         }
         Ok(compared)
+    }
+
+    /// Like [`Self::record`], but does not count a failure if `is_secret_right` says that the
+    /// signature was made with the right secret for another request.
+    pub fn record_unless<T, E>(
+        &mut self,
+        compared: Result<T, E>,
+        is_secret_right: impl FnOnce() -> bool,
+    ) -> Result<Result<T, E>, Throttled> {
+        let is_guess = compared.is_err() && !is_secret_right();
+        self.record(if is_guess { Err(()) } else { Ok(()) }).map(|_| compared)
     }
 
     /// Records that the access key does not exist.

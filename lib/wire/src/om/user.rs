@@ -171,6 +171,9 @@ impl std::fmt::Debug for SigningKey {
     }
 }
 
+/// The HTTP methods for which clients sign requests.
+pub const SIGNED_METHODS: [&str; 5] = ["GET", "HEAD", "PUT", "POST", "DELETE"];
+
 /// Requests the HMAC-SHA1 of a SigV2 string to sign. Old clients use it for presigned URLs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignV2 {
@@ -190,6 +193,9 @@ pub struct SignedV2 {
     pub user: UserInfo,
     /// The signature.
     pub signature: [u8; 20],
+    /// The signatures with each of the other [`SIGNED_METHODS`] in the string's first line. They
+    /// tell a link that is used with the wrong method from a guessed secret.
+    pub for_other_methods: Vec<[u8; 20]>,
     /// See [`Authority::access_version`].
     pub access_version: u64,
     /// See [`SigningKey::credential`].

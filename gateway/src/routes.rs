@@ -326,7 +326,7 @@ const ROUTES: &[Route] = routes! {
         // A MinIO extension. Either of two permissions allows it, so its handler checks them.
         GET when Parameter "events" => ListenBucketNotification [] {Listing} minio::listen::listen;
         GET => ListObjects [ListBucket] {Listing Snapshot} list_objects::list_objects;
-        PUT => CreateBucket [CreateBucket] {Acl} basics::create_bucket;
+        PUT => CreateBucket [CreateBucket] {Acl NewBucket} basics::create_bucket;
         HEAD => HeadBucket [ListBucket] basics::head_bucket;
         DELETE => DeleteBucket [DeleteBucket] basics::delete_bucket;
         POST => PostObject

@@ -34,6 +34,8 @@ pub enum BucketRight {
 
 /// The action by which replication learns which old versions its target has removed on purpose.
 const READ_LIFECYCLE: &str = "s3:GetLifecycleConfiguration";
+/// The action by which replicas keep the modification times of their originals.
+const SET_REPLICA_TIME: &str = "replica:SetModificationTime";
 
 /// What an app may do in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,14 +71,13 @@ impl BucketGrant {
     fn of_document(document: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(document).ok()?;
         Self::guess(&document).filter(|grant| {
-            let mut policy = policy_of(&grant.statements());
-            let is_same = policy == document;
+            let current = policy_of(&grant.statements());
 
-            // Policies from earlier releases lack one action in the right `replicate`.
-            if let Some(actions) = policy["Statement"][0]["Action"].as_array_mut() {
-                actions.retain(|action| action != READ_LIFECYCLE);
-            }
-            is_same || policy == document
+            // Policies from earlier releases lack some actions in the right `replicate`.
+            let older = without_action(&current, SET_REPLICA_TIME);
+            [current, older].iter().any(|policy| {
+                *policy == document || without_action(policy, READ_LIFECYCLE) == document
+            })
         })
     }
 
@@ -213,6 +214,7 @@ impl BucketGrant {
                     "s3:PutObjectTagging",
                     "s3:PutObjectVersionTagging",
                     "s3:ReplicateObject",
+                    SET_REPLICA_TIME,
                 ],
             ),
         ];
@@ -237,6 +239,16 @@ impl BucketGrant {
 
 fn policy_of(statements: &[Value]) -> Value {
     json!({"Version": "2012-10-17", "Statement": statements})
+}
+
+fn without_action(policy: &Value, action: &str) -> Value {
+    let mut policy = policy.clone();
+    for statement in policy["Statement"].as_array_mut().into_iter().flatten() {
+        if let Some(actions) = statement["Action"].as_array_mut() {
+            actions.retain(|other| other != action);
+        }
+    }
+    policy
 }
 
 /// Writes it in words, such as `list, read and write s3://builds/nightly/*`.
@@ -296,6 +308,20 @@ mod tests {
                 assert!(BucketGrant::bound_policy(&policy).is_some());
                 assert_eq!(BucketGrant::of_policy(&name, &policy), Some(grant));
             }
+        }
+    }
+
+    #[test]
+    fn a_replicate_grant_of_an_earlier_release_gets_the_current_actions() {
+        let grant = BucketGrant { allow: vec![BucketRight::Replicate], ..grant("a/") };
+        let without = |policy: &str, action| policy.replace(&format!(",\"{action}\""), "");
+        let of_0_5 = without(&grant.policy(), SET_REPLICA_TIME);
+        let of_0_4 = without(&of_0_5, READ_LIFECYCLE);
+
+        for policy in [of_0_5, of_0_4] {
+            assert!(!policy.contains(SET_REPLICA_TIME));
+            let bound = BucketGrant::bound_policy(&policy).unwrap();
+            assert!(bound.contains(SET_REPLICA_TIME) && bound.contains(READ_LIFECYCLE));
         }
     }
 

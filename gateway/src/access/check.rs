@@ -34,6 +34,7 @@ const ARGUMENTS: &[Argument] = &[
     Argument::Redirect,
     Argument::CopySource,
     Argument::Directives,
+    Argument::NewBucket,
 ];
 
 /// A question whose parts were checked.

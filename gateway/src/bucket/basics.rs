@@ -24,7 +24,7 @@ use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::{ownership_controls, public_access_block};
 use crate::config::GatewayConfig;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::object::acl::{acl_conflicts_with_ownership, parse_ownership};
+use crate::protocol::object::acl::acl_conflicts_with_ownership;
 use crate::protocol::object::tags::about_system_tag;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
@@ -245,18 +245,14 @@ async fn new_bucket_rules(
     context: &RequestContext,
     owner: &UserId,
 ) -> Result<Vec<(ConfigKind, ByteBuf)>, S3Error> {
-    const HEADER: &str = "x-amz-object-ownership";
     let config = &context.gateway.config;
     let is_open = config.new_buckets_open || config.minio.is_some();
     let mut ownership =
         if is_open { Ownership::ObjectWriter } else { Ownership::BucketOwnerEnforced };
     let mut documents = Vec::new();
 
-    if let Some(value) = context.headers().get(HEADER) {
-        let name = value.to_str().unwrap_or("").trim();
-        let message = || format!("Invalid x-amz-object-ownership header: {}", clip(name));
-        ownership = parse_ownership(name)
-            .ok_or_else(|| S3Error::invalid_argument(message(), HEADER, ""))?;
+    if let Some(given) = context.arguments.ownership {
+        ownership = given;
         documents.push((OWNERSHIP.clone(), ownership_controls::document(Some(ownership))));
     }
 

@@ -168,18 +168,34 @@ impl Authorizer<'_> {
             needs_object |= self.check_action(required, Some(subject), object, is_final, rules)?;
         }
 
-        // Setting a replica's time needs only s3:ReplicateObject, because no rule's period starts
-        // at that time.
-        if self.arguments.modified_ms.is_some()
-            && !self.arguments.is_replica
-            && !self.may_backdate()
-        {
-            return Err(S3Error::access_denied_openly(&format!(
-                "Access Denied because only the root user, or a user with the permission \
-                 {BACKDATE_ACTION}, may send {LAST_MODIFIED}."
-            )));
+        if self.arguments.modified_ms.is_some() {
+            self.check_given_time(subject, rules)?;
         }
         Ok(needs_object)
+    }
+
+    /// Decides whether the new version gets the modification time that the request specifies.
+    /// A replica without that permission is still stored, with its arrival time, so that
+    /// replication continues. Any other write is denied.
+    fn check_given_time(
+        &self,
+        subject: AccessResource<'_>,
+        rules: &AccessRules<'_>,
+    ) -> Result<(), S3Error> {
+        let is_replica = self.arguments.is_replica;
+        let of_replica = RequiredAction::of(Action::BackdateReplica);
+        let is_allowed = self.may_backdate()
+            || (is_replica
+                && self.check_action(&of_replica, Some(subject), None, false, rules) == Ok(false));
+        self.arguments.set_time_allowed(is_allowed);
+
+        if is_allowed || is_replica {
+            return Ok(());
+        }
+        Err(S3Error::access_denied_openly(&format!(
+            "Access Denied because only the root user, or a user with the permission \
+             {BACKDATE_ACTION}, may send {LAST_MODIFIED}."
+        )))
     }
 
     /// Returns whether the action concerns an upload's ACL that needs no permission in the MinIO

@@ -37,7 +37,7 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
 pub(super) fn write(ownership: Ownership) -> XmlWriter {
     let mut xml = XmlWriter::of(ROOT);
     xml.open("Rule");
-    xml.text("ObjectOwnership", acl::ownership_name(ownership));
+    xml.text("ObjectOwnership", ownership.name());
     xml.close("Rule");
     xml.close(ROOT);
     xml
@@ -92,7 +92,7 @@ pub(super) fn read(root: &XmlElement) -> Result<Ownership, S3Error> {
     let name = rule
         .child_text("ObjectOwnership")
         .filter(|_| rule.name == "Rule" && rule.children.len() == 1);
-    name.and_then(|name| acl::parse_ownership(name.trim())).ok_or_else(|| {
+    name.and_then(|name| Ownership::named(name.trim())).ok_or_else(|| {
         S3Error::malformed_xml(
             "Rule must contain one ObjectOwnership: BucketOwnerEnforced, BucketOwnerPreferred or \
              ObjectWriter",
@@ -118,7 +118,7 @@ mod tests {
             Ownership::BucketOwnerPreferred,
             Ownership::ObjectWriter,
         ] {
-            assert_eq!(of(&rule(acl::ownership_name(ownership))), Ok(ownership));
+            assert_eq!(of(&rule(ownership.name())), Ok(ownership));
         }
 
         for bad in ["", "<Rule/>", &rule(""), &rule("Nobody"), &rule("ObjectWriter").repeat(2)] {

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use auth::{AclArguments, Ownership};
+use auth::AclArguments;
 use http::HeaderMap;
 use wire::om::{Acl, Grantee, Permission, UserId, UserInfo, UserName};
 
@@ -473,22 +473,6 @@ fn write(
         PERMISSIONS.iter().find(|(_, known)| *known == permission).map_or("", |(name, _)| name);
     xml.text("Permission", name);
     xml.close("Grant");
-}
-
-const OWNERSHIPS: [(&str, Ownership); 3] = [
-    ("BucketOwnerEnforced", Ownership::BucketOwnerEnforced),
-    ("BucketOwnerPreferred", Ownership::BucketOwnerPreferred),
-    ("ObjectWriter", Ownership::ObjectWriter),
-];
-
-/// Returns the name of a rule for the owners of new objects.
-pub(crate) fn ownership_name(ownership: Ownership) -> &'static str {
-    OWNERSHIPS.iter().find(|(_, known)| *known == ownership).map_or("", |(name, _)| name)
-}
-
-/// Reads the name of a rule for the owners of new objects.
-pub(crate) fn parse_ownership(name: &str) -> Option<Ownership> {
-    OWNERSHIPS.iter().find(|(known, _)| *known == name).map(|(_, ownership)| *ownership)
 }
 
 /// The error for an ACL on a bucket with ACLs disabled, in CreateBucket or

@@ -12,7 +12,9 @@
 //! * Each route lists its operation's arguments. Any other value is ignored, so it can neither
 //!   satisfy a policy condition nor affect the operation.
 
-use auth::{AclArguments, ListingArguments, WriteArguments};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use auth::{AclArguments, ListingArguments, Ownership, WriteArguments};
 use http::HeaderMap;
 use wire::clock::UnixMs;
 use wire::ids::WriteId;
@@ -21,7 +23,7 @@ use wire::om::{
     WriteCondition,
 };
 
-use crate::protocol::error::S3Error;
+use crate::protocol::error::{S3Error, clip};
 use crate::protocol::object::acl::{self, UnresolvedAcl};
 use crate::protocol::object::encryption::RequestedEncryption;
 use crate::protocol::object::ids::upload_id;
@@ -78,6 +80,8 @@ pub(crate) enum Argument {
     Modified,
     /// [`REPLICA_HEADER`].
     Replica,
+    /// `x-amz-object-ownership` and `x-amz-bucket-namespace`.
+    NewBucket,
     /// [`SNAPSHOT_NAME`], if the operation reads that snapshot instead of the bucket.
     Snapshot,
     /// The storage class and encryption of an object that is moved as it is stored. The handler
@@ -109,6 +113,10 @@ pub(crate) struct Arguments {
     pub(crate) modified_ms: Option<UnixMs>,
     renamed_ms: Option<UnixMs>,
     pub(crate) is_replica: bool,
+    /// See [`Self::set_time_allowed`].
+    is_time_allowed: AtomicBool,
+    pub(crate) ownership: Option<Ownership>,
+    has_global_namespace: bool,
     pub(crate) snapshot: Option<SnapshotName>,
     /// Derived from `acl` for the authorizer.
     acl_arguments: Option<Box<AclArguments>>,
@@ -194,6 +202,11 @@ impl Arguments {
                 }
             }
             Argument::Replica => self.is_replica = headers.contains_key(REPLICA_HEADER),
+            Argument::NewBucket => {
+                let namespace = text(headers, "x-amz-bucket-namespace");
+                self.has_global_namespace = namespace.is_some_and(|it| it.trim() == "global");
+                self.ownership = ownership(headers)?;
+            }
             Argument::Modified => {
                 self.modified_ms = time_header(headers, LAST_MODIFIED)?;
                 if self.modified_ms.is_some() {
@@ -204,9 +217,21 @@ impl Arguments {
         Ok(())
     }
 
-    /// Returns the time that a new version had in another store.
+    /// Records whether the caller may set the time of the new version. The authorizer calls this in
+    /// each attempt, so OM confirms the policies behind it like those of any other decision.
+    pub(crate) fn set_time_allowed(&self, is_allowed: bool) {
+        self.is_time_allowed.store(is_allowed, Ordering::Relaxed);
+    }
+
+    /// Returns the time that a new version had in another store. If the caller may not set it, the
+    /// version gets the time of its arrival.
     pub(crate) fn given_time(&self) -> Option<GivenTime> {
-        Some(GivenTime::new(self.modified_ms?, self.renamed_ms, self.is_replica))
+        let modified_ms = self.modified_ms?;
+        Some(match self.is_time_allowed.load(Ordering::Relaxed) {
+            true => GivenTime::new(modified_ms, self.renamed_ms, self.is_replica),
+            // OM caps the time at that of the command, and still records a replica's arrival.
+            false => GivenTime::new(UnixMs::MAX, None, self.is_replica),
+        })
     }
 
     /// Returns when the new version was renamed in another store.
@@ -240,6 +265,8 @@ impl Arguments {
             encryption: self.key_custodian.as_ref(),
             is_upload_unknown: false,
             is_redirect_unknown: false,
+            ownership: self.ownership,
+            has_global_namespace: self.has_global_namespace,
         }
     }
 }
@@ -279,6 +306,15 @@ fn reject_changes(headers: &HeaderMap) -> Result<(), S3Error> {
 /// Returns a header's value, or an empty text if that is not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or(""))
+}
+
+fn ownership(headers: &HeaderMap) -> Result<Option<Ownership>, S3Error> {
+    const HEADER: &str = "x-amz-object-ownership";
+    let parse = |name: &str| {
+        let message = || format!("Invalid {HEADER} header: {}", clip(name));
+        Ownership::named(name).ok_or_else(|| S3Error::invalid_argument(message(), HEADER, ""))
+    };
+    text(headers, HEADER).map(str::trim).map(parse).transpose()
 }
 
 fn time_header(headers: &HeaderMap, name: &str) -> Result<Option<UnixMs>, S3Error> {

@@ -15,6 +15,23 @@ pub enum Ownership {
     ObjectWriter,
 }
 
+impl Ownership {
+    /// Returns its name in S3's headers, documents and policies.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::BucketOwnerEnforced => "BucketOwnerEnforced",
+            Self::BucketOwnerPreferred => "BucketOwnerPreferred",
+            Self::ObjectWriter => "ObjectWriter",
+        }
+    }
+
+    /// Returns the setting with exactly this name.
+    pub fn named(name: &str) -> Option<Self> {
+        let all = [Self::BucketOwnerEnforced, Self::BucketOwnerPreferred, Self::ObjectWriter];
+        all.into_iter().find(|ownership| ownership.name() == name)
+    }
+}
+
 /// A bucket's Block Public Access settings. The default blocks nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct PublicAccessBlock {

@@ -29,6 +29,9 @@
 //!   statements for `"Principal": "*"` grant neither.
 //! * That conditions on tags hold for the object's tags in the snapshot, and for its latest tags.
 //!
+//! `replica:SetModificationTime` is granted like the `snapshot:*` actions, because a forged time
+//! would make a point-in-time restore keep an attacker's version.
+//!
 //! The gateway calls `authorize` before it looks up the object. If the result depends on the
 //! object, it is [`AccessVerdict::NeedsObject`], and the gateway calls again with the object.
 //!
@@ -104,16 +107,16 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
         let is_unlink = question.action == Action::DeleteBucket;
         let action = if is_unlink { Action::LinkSnapshot } else { question.action };
         let question = &AccessQuery { bucket: Some(source), action, ..*question };
-        match action.is_on_snapshots() {
-            true => authorize_snapshot_action(question, rules),
+        match action.is_outside_s3() {
+            true => authorize_outside_s3(question, rules),
             false => authorize_in_snapshot(question, rules),
         }
-    } else if question.action.is_on_snapshots() {
-        authorize_snapshot_action(question, rules)
+    } else if question.action.is_outside_s3() {
+        authorize_outside_s3(question, rules)
     } else if rules.is_snapshot {
         let action = Action::ReadSnapshot;
         let read = AccessQuery { action, key: None, version_id: None, ..*question };
-        match authorize_snapshot_action(&read, rules) {
+        match authorize_outside_s3(&read, rules) {
             AccessVerdict::Allowed(_) => authorize_in_snapshot(question, rules),
             refusal => refusal,
         }
@@ -122,9 +125,9 @@ pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessV
     }
 }
 
-/// Decides one of [`Action::ON_SNAPSHOTS`]. An application's key may be able to change the bucket's
+/// Decides one of [`Action::OUTSIDE_S3`]. An application's key may be able to change the bucket's
 /// policy. So that policy allows none of them, and its denials do not bind the root.
-fn authorize_snapshot_action(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
+fn authorize_outside_s3(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     let AccessRules { owner, source, permissions, .. } = *rules;
     let own = AccessRules { owner, source, permissions, ..AccessRules::default() };
     let question = &AccessQuery { object: Some(ObjectAccessInfo::MISSING), ..*question };

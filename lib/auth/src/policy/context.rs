@@ -40,10 +40,10 @@ impl<'a> PolicyContext<'a> {
         }
     }
 
-    /// Returns whether MinIO's reading of a policy counts. MinIO has no snapshots, so it can only
-    /// deny their actions.
+    /// Returns whether MinIO's reading of a policy counts. MinIO lacks our actions outside S3, so
+    /// it can only deny them.
     pub(crate) fn has_minio_reading(&self) -> bool {
-        self.call.is_none() && (self.is_denial || !self.question.action.is_on_snapshots())
+        self.call.is_none() && (self.is_denial || !self.question.action.is_outside_s3())
     }
 
     pub(crate) fn of_call(

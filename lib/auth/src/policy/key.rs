@@ -37,7 +37,7 @@ const ACCOUNT_ID_STEPS: usize = 128;
 const CLAIM_STEPS: usize = 8;
 
 /// Keys that never have a value.
-const ABSENT: [&str; 30] = [
+const ABSENT: [&str; 40] = [
     "aws:calledvia",
     "aws:calledviafirst",
     "aws:calledvialast",
@@ -55,18 +55,28 @@ const ABSENT: [&str; 30] = [
     "aws:sourcevpc",
     "aws:sourcevpce",
     "aws:vpcsourceip",
+    "s3:accessgrantscope",
     "s3:accessgrantsinstancearn",
+    "s3:accessgrantslocationscope",
     "s3:accesspointnetworkorigin",
     "s3:annotation-prefix",
     "s3:dataaccesspointaccount",
     "s3:dataaccesspointarn",
     "s3:deliverysourcearn",
     "s3:destinationregion",
+    "s3:existingjoboperation",
+    "s3:existingjobpriority",
     "s3:inventoryaccessibleoptionalfields",
     "s3:isreplicationpauserequest",
+    "s3:jobsuspendedcause",
     "s3:logtype",
     "s3:max-annotation-results",
+    "s3:object-lock-event-hold",
+    "s3:object-lock-event-hold-duration-days",
+    "s3:requestjoboperation",
+    "s3:requestjobpriority",
     "s3:resourcearnbeingauthorized",
+    "s3:x-amz-object-annotation-directive",
     "s3:x-amz-object-if-match",
 ];
 
@@ -173,6 +183,8 @@ enum RequestAttribute {
     EncryptionKey,
     CustomerAlgorithm,
     Redirect,
+    ObjectOwnership,
+    BucketNamespace,
     Grant(Permission),
     UserId,
     UserName,
@@ -334,6 +346,12 @@ impl ConditionKey {
                 only(RequestAttribute::CustomerAlgorithm, &WRITES)
             }
             "s3:x-amz-website-redirect-location" => only(RequestAttribute::Redirect, &WRITES),
+            "s3:x-amz-object-ownership" => {
+                only(RequestAttribute::ObjectOwnership, &[Action::CreateBucket])
+            }
+            "s3:x-amz-bucket-namespace" => {
+                only(RequestAttribute::BucketNamespace, &[Action::CreateBucket])
+            }
             absent if ABSENT.contains(&absent) => everywhere(RequestAttribute::Nothing),
             known if OF_CALLS.contains(&known) => {
                 everywhere(RequestAttribute::OfCall(name.to_owned()))
@@ -346,7 +364,7 @@ impl ConditionKey {
                     _ if tag.is_empty() => return None,
                     "s3:existingobjecttag" => only(RequestAttribute::ObjectTag(tag), &TAGGED),
                     "s3:requestobjecttag" => only(RequestAttribute::NewTag(tag), &SETS_TAGS),
-                    "s3:buckettag" => everywhere(RequestAttribute::Nothing),
+                    "s3:accesspointtag" | "s3:buckettag" => everywhere(RequestAttribute::Nothing),
                     "aws:principaltag" => everywhere(RequestAttribute::UserTag(tag)),
                     _ if TAGS_OF_CALLS.contains(&family) => {
                         everywhere(RequestAttribute::OfCall(name.to_owned()))
@@ -754,6 +772,10 @@ impl ConditionKey {
                 ConditionValue::of_text(if writing.replaces_metadata? { "REPLACE" } else { "COPY" })
             }
             RequestAttribute::Redirect => text(writing.redirect?),
+            RequestAttribute::ObjectOwnership => ConditionValue::of_text(writing.ownership?.name()),
+            RequestAttribute::BucketNamespace => {
+                ConditionValue::of_text(writing.has_global_namespace.then_some("global")?)
+            }
             RequestAttribute::Encryption => match writing.encryption? {
                 DataKeyCustodian::Cluster => ConditionValue::of_text("AES256"),
                 DataKeyCustodian::Named { .. } => ConditionValue::of_text("aws:kms"),

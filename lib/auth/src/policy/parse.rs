@@ -215,8 +215,8 @@ fn parse_statement(
         resources: PolicyElement { is_negated: false, list: vec![Resource::Everything] },
         conditions: Vec::new(),
     };
-    let denied_snapshots = match effect == Effect::Deny && !is_opposite {
-        true => ActionSet::of_snapshots_denied(|name| {
+    let outside_s3 = match effect == Effect::Deny && !is_opposite {
+        true => ActionSet::denied_outside_s3(|name| {
             actions.iter().any(|text| like(&text.to_ascii_lowercase())(name))
         }),
         false => ActionSet::default(),
@@ -230,7 +230,7 @@ fn parse_statement(
     }
 
     if kind != PolicyKind::Trust {
-        statement.actions = statement.actions.union(denied_snapshots);
+        statement.actions = statement.actions.union(outside_s3);
     }
 
     // A denial with an unknown key always holds. For S3 that would lock its user out by surprise.
@@ -275,9 +275,9 @@ fn complete_for_iam(
                 None => return Err(invalid()),
             }
         }
-        if matches!(service, None | Some("snapshot")) {
+        if matches!(service, None | Some("snapshot" | "replica")) {
             let is_named = like(&wanted);
-            for action in Action::ON_SNAPSHOTS {
+            for action in Action::OUTSIDE_S3 {
                 if is_named(&action.name().to_ascii_lowercase()) {
                     statement.actions = statement.actions.union(ActionSet::only(*action));
                 }
@@ -295,7 +295,7 @@ fn complete_for_iam(
     if actions.is_negated {
         statement.actions = statement.actions.complement();
         statement.calls.is_negated = true;
-        // An `Allow` with `NotAction` must not grant snapshot actions that its author never
+        // An `Allow` with `NotAction` must not grant actions outside S3, which its author never
         // considered.
         if statement.effect == Effect::Allow {
             statement.actions = statement.actions.intersection(ActionSet::of(|_| true));
@@ -394,6 +394,12 @@ fn complete_for_bucket(
             let message = "Action does not apply to any resource(s) in statement";
             return Err(PolicyError::new(message).with_detail(text));
         }
+
+        // On AWS, a pattern such as `s3:*` on a bucket also has the keys of CreateBucket.
+        let create = Action::CreateBucket;
+        let creates =
+            has_bucket && like(&text.to_ascii_lowercase())(&create.name().to_ascii_lowercase());
+        let usable = if creates { usable.union(ActionSet::only(create)) } else { usable };
         if !conditions.iter().all(|condition| condition.key.exists_for(usable)) {
             let message =
                 "Conditions do not apply to combination of actions and resources in statement";

@@ -12,9 +12,9 @@ pub enum ActionScope {
     Object,
 }
 
-/// Declares the actions by scope. A variant has the same name as in S3.
+/// Declares the actions by scope, and then those outside S3. A variant has the same name as in S3.
 macro_rules! actions {
-    ($($scope:ident { $($action:ident)* })*; $($own:ident $name:literal)*) => {
+    ($($scope:ident { $($action:ident)* })*; $($own_scope:ident $own:ident $name:literal)*) => {
         /// The S3 actions, with the names that policies use.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Action {
@@ -23,7 +23,7 @@ macro_rules! actions {
                 $action,
             )*)*
             $(
-                #[doc = concat!("`snapshot:", $name, "`")]
+                #[doc = concat!("`", $name, "`")]
                 $own,
             )*
         }
@@ -31,18 +31,18 @@ macro_rules! actions {
         impl Action {
             /// All S3 actions.
             pub const ALL: &'static [Action] = &[$($(Action::$action,)*)*];
-            /// The actions on the snapshots of a bucket, which `s3:*` does not include.
-            pub const ON_SNAPSHOTS: &'static [Action] = &[$(Action::$own,)*];
+            /// The actions on snapshots and on the times of replicas, which `s3:*` does not include.
+            pub const OUTSIDE_S3: &'static [Action] = &[$(Action::$own,)*];
 
             /// Returns the name in policies, such as `s3:GetObject`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $($(Action::$action => concat!("s3:", stringify!($action)),)*)*
-                    $(Action::$own => concat!("snapshot:", $name),)*
+                    $(Action::$own => $name,)*
                 }
             }
 
-            /// Returns the name that an action on snapshots would have in S3, in lower case.
+            /// Returns the name that an action outside S3 would have in it, in lower case.
             fn alias_in_s3(self) -> Option<String> {
                 match self {
                     $(Action::$own => Some(concat!("s3:", stringify!($own)).to_ascii_lowercase()),)*
@@ -54,7 +54,7 @@ macro_rules! actions {
             pub const fn scope(self) -> ActionScope {
                 match self {
                     $($(Action::$action => ActionScope::$scope,)*)*
-                    $(Action::$own => ActionScope::Bucket,)*
+                    $(Action::$own => ActionScope::$own_scope,)*
                 }
             }
         }
@@ -178,14 +178,15 @@ actions! {
         RestoreObject
         UpdateObjectEncryption
     };
-    CloneSnapshot "Clone"
-    CreateSnapshot "Create"
-    DeleteSnapshot "Delete"
-    LinkSnapshot "Link"
-    ListSnapshots "List"
-    ReadSnapshot "Read"
-    RollbackSnapshot "Rollback"
-    ScheduleSnapshots "Schedule"
+    Bucket CloneSnapshot "snapshot:Clone"
+    Bucket CreateSnapshot "snapshot:Create"
+    Bucket DeleteSnapshot "snapshot:Delete"
+    Bucket LinkSnapshot "snapshot:Link"
+    Bucket ListSnapshots "snapshot:List"
+    Bucket ReadSnapshot "snapshot:Read"
+    Bucket RollbackSnapshot "snapshot:Rollback"
+    Bucket ScheduleSnapshots "snapshot:Schedule"
+    Object BackdateReplica "replica:SetModificationTime"
 }
 
 /// The other actions in AWS's Service Authorization Reference for S3, with spaces between them.
@@ -245,12 +246,12 @@ pub(crate) const CONTROL_ACTIONS: &str = "AssociateAccessGrantsIdentityCenter Cr
 impl Action {
     /// Returns the action with this name, in any case.
     pub fn named(name: &str) -> Option<Self> {
-        let mut all = Self::ALL.iter().chain(Self::ON_SNAPSHOTS);
+        let mut all = Self::ALL.iter().chain(Self::OUTSIDE_S3);
         all.find(|action| action.name().eq_ignore_ascii_case(name)).copied()
     }
 
-    /// Returns whether it is one of [`Self::ON_SNAPSHOTS`].
-    pub const fn is_on_snapshots(self) -> bool {
+    /// Returns whether it is one of [`Self::OUTSIDE_S3`].
+    pub const fn is_outside_s3(self) -> bool {
         self as usize >= Self::ALL.len()
     }
 
@@ -287,7 +288,7 @@ impl Action {
 pub(crate) struct ActionSet(u128);
 
 const _: () = assert!(
-    Action::ALL.len() + Action::ON_SNAPSHOTS.len() <= 128,
+    Action::ALL.len() + Action::OUTSIDE_S3.len() <= 128,
     "an ActionSet has a bit for each action"
 );
 
@@ -298,12 +299,12 @@ impl ActionSet {
         Self(wanted.fold(0, |bits, action| bits | bit(*action)))
     }
 
-    /// Returns the actions on snapshots that a denial of S3's actions covers. `matches` tells
+    /// Returns the actions outside S3 that a denial of S3's actions covers. `matches` tells
     /// whether the denial's patterns match a name in lower case. So `s3:*` covers all of them, and
     /// `s3:Delete*` covers `snapshot:Delete`.
-    pub(crate) fn of_snapshots_denied(matches: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn denied_outside_s3(matches: impl Fn(&str) -> bool) -> Self {
         let is_denied = |action: &&Action| action.alias_in_s3().is_some_and(|it| matches(&it));
-        let denied = Action::ON_SNAPSHOTS.iter().filter(is_denied);
+        let denied = Action::OUTSIDE_S3.iter().filter(is_denied);
         Self(denied.fold(0, |bits, action| bits | bit(*action)))
     }
 

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use wire::clock::UnixMs;
 use wire::om::{Acl, DataKeyCustodian, KeySettings, Permission, StorageClass, WriteCondition};
 
+use crate::decision::acl::Ownership;
 use crate::request::action::{Action, ActionScope};
 use crate::request::identity::UserIdentity;
 use crate::signature::verified::SignatureInfo;
@@ -237,4 +238,8 @@ pub struct WriteArguments<'a> {
     pub is_upload_unknown: bool,
     /// Whether the redirect is that of a stored object that has not been looked up.
     pub is_redirect_unknown: bool,
+    /// The Object Ownership setting that a new bucket asks for.
+    pub ownership: Option<Ownership>,
+    /// Whether a new bucket asks for the global namespace, which is the only one here.
+    pub has_global_namespace: bool,
 }

@@ -129,11 +129,10 @@ impl MinioStatement {
             }));
         }
 
-        let of_snapshots =
-            ActionSet::of_snapshots_denied(|name| is_denial && patterns.matches_in_any_case(name));
+        let outside_s3 =
+            ActionSet::denied_outside_s3(|name| is_denial && patterns.matches_in_any_case(name));
         Self {
-            actions: ActionSet::of(|action| patterns.decides(action, is_denial))
-                .union(of_snapshots),
+            actions: ActionSet::of(|action| patterns.decides(action, is_denial)).union(outside_s3),
             paths: included.iter().chain(&excluded).filter_map(path).collect(),
             has_not_resource: !excluded.is_empty(),
             is_of_bucket,

@@ -5,7 +5,7 @@
 //! So there is a limit on connections that have not carried a validly signed request, and a lower
 //! one for each address. This keeps connections available for authenticated users, and bounds the
 //! memory for incomplete headers. Each authenticated connection counts against its account's fair
-//! share (see `connection_slot`).
+//! share (see `connection_slot`). A connection that finds no room gets SlowDown (see `overflow`).
 //!
 //! Invariants:
 //! * No client can hold a connection forever.
@@ -13,13 +13,13 @@
 
 mod header_case;
 mod in_process;
+mod overflow;
 mod rate_limits;
 mod timeouts;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -30,18 +30,19 @@ use axum::response::{IntoResponse, Response};
 use delivery::{Delivery, DeliveryContext};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, TryFutureExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use platform::fair_share::{Budget, Payer};
-use platform::net::{Connection, Listener, socket_of};
+use platform::net::{Connection, Listener};
+use platform::open_files;
 use rpc::http::tls::{MaybeTlsStream, Tls};
-use rpc::http::{ClientOrigin, PendingConnections, PendingSlot};
+use rpc::http::{ClientOrigin, PendingConnections};
 use socket2::SockRef;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
@@ -54,7 +55,8 @@ use crate::limits::connection_slot::ConnectionSlot;
 use crate::logs::access_log::AccessLogCheck;
 use crate::protocol::response::on_body_end;
 use crate::server::header_case::HeaderCase;
-use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, TimeoutStream};
+use crate::server::overflow::{ClientState, OverflowList, Rejected};
+use crate::server::timeouts::{Progress, TimeoutStream};
 use crate::{log_delivery, metrics, service};
 
 /// At most `1 / UNAUTHENTICATED_PART` of `connections_max` may be unauthenticated.
@@ -65,19 +67,14 @@ const UNCHARGED_PART: usize = 8;
 /// Maximum number of connections above the limit, while evicted ones are being closed.
 const CLOSING_MAX: usize = 32;
 /// Number of connections that the kernel queues until they are accepted. A client that finds the
-/// queue full loses a second.
-const BACKLOG: i32 = 4096;
+/// queue full loses a second. Linux caps it at `net.core.somaxconn`.
+const BACKLOG: i32 = 16_384;
 /// Maximum size of a request's head in bytes. S3 allows 8 KB of headers in addition to the URL.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long to wait after `accept` failed, as it does while no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the last access logs of buckets may take at shutdown.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The response to a connection above the limit.
-const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\nContent-Type: application/xml\r\n\
-                          Retry-After: 1\r\nConnection: close\r\nContent-Length: 118\r\n\r\n\
-                          <Error><Code>SlowDown</Code><Message>Please reduce your request rate: \
-                          too many connections are open.</Message></Error>";
 
 impl Gateway {
     /// Serves S3 on `listener` until `shutdown` is cancelled, with TLS if `tls` is given. Then lets
@@ -186,6 +183,13 @@ async fn serve(
     }
     let connections_max = gateway.config.connections_max;
     let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
+
+    // The overflow list gets the file descriptors that the port's share has left.
+    let overflow_max =
+        open_files::share(connections_max.saturating_mul(2), 2).saturating_sub(connections_max);
+    let overflow = Arc::new(OverflowList::new(overflow_max, &gateway.config));
+    let sockets = Arc::new(Semaphore::new(connections_max + overflow_max + 2 * CLOSING_MAX));
+
     let charged = Budget::shared(connections_max - connections_max / UNCHARGED_PART);
     let pending = PendingConnections::new(connections_max / UNAUTHENTICATED_PART);
     let header_case = Arc::new(HeaderCase::of_aws().await?);
@@ -207,59 +211,60 @@ async fn serve(
             }
         };
 
-        if all.available_permits() <= CLOSING_MAX && !pending.evict_one() {
-            metrics::connection_rejected();
-            // Send this if the socket accepts it immediately. Do not wait for the client.
-            drop(socket_of(&stream).map(|socket| SockRef::from(socket).send(TOO_MANY)));
-            continue;
-        }
-        let permit = tokio::select! {
+        // Evicted connections release their permits as soon as their tasks run.
+        let admit = async {
+            let socket = sockets.clone().acquire_owned().await.expect("it is never closed");
+            if all.available_permits() <= CLOSING_MAX && !pending.evict_one() {
+                return (socket, None);
+            }
+            (socket, Some(all.clone().acquire_owned().await.expect("it is never closed")))
+        };
+        let (socket, permit) = tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
-            permit = all.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
+            permits = admit => permits,
         };
 
-        let is_trusted = gateway.config.trusted_proxies.contains(address.ip());
-        let pending_slot = (!is_trusted).then(|| pending.enter(address.ip()));
-        let info = ConnectionInfo {
-            is_replication: false,
-            address: Some(address.ip()),
-            sender: ClientOrigin::default(),
-            is_trusted,
-            is_secure: tls.is_some(),
-            tls: None,
-            is_console: false,
-            signer: None,
-            slot: Some(ConnectionSlot::new(charged.clone(), pending_slot.clone())),
-        };
-
-        // Boxed, because the task would otherwise reserve space for it twice.
-        let connection = Box::pin(serve_connection(
-            gateway.clone(),
-            header_case.clone(),
-            stream,
-            tls.clone(),
-            shutdown.clone(),
-            info,
-        ));
-
-        let abort = abort.clone();
-        platform::task::spawn(tasks.track_future(async move {
-            let _held = permit;
-            metrics::connections_changed(1.0);
-            let closed = async {
-                tokio::select! {
-                    biased;
-                    () = abort.cancelled() => {}
-                    () = evicted(pending_slot) => metrics::connection_rejected(),
-                }
-            };
-            tokio::select! {
-                biased;
-                () = connection => {}
-                () = when_woken(closed) => {}
+        // Boxed, so that a rejected connection does not keep the memory of a served one.
+        let stream = handshake(stream, tls.clone()).boxed();
+        let served = match permit {
+            None => std::future::ready(Some(Rejected { stream, client: ClientState::New })).boxed(),
+            Some(permit) => {
+                let is_trusted = gateway.config.trusted_proxies.contains(address.ip());
+                let pending_slot = (!is_trusted).then(|| pending.enter(address.ip()));
+                let slot = ConnectionSlot::new(charged.clone(), pending_slot);
+                let info = ConnectionInfo {
+                    is_replication: false,
+                    address: Some(address.ip()),
+                    sender: ClientOrigin::default(),
+                    is_trusted,
+                    is_secure: tls.is_some(),
+                    tls: None,
+                    is_console: false,
+                    signer: None,
+                    slot: Some(slot.clone()),
+                };
+                let (gateway, header_case) = (gateway.clone(), header_case.clone());
+                let place = Place::new(permit, slot);
+                serve_connection(gateway, header_case, stream, shutdown.clone(), info, place)
+                    .boxed()
             }
-            metrics::connections_changed(-1.0);
+        };
+
+        let (abort, shutdown, overflow) = (abort.clone(), shutdown.clone(), overflow.clone());
+        platform::task::spawn(tasks.track_future(async move {
+            let _held = socket;
+            let rejected = tokio::select! {
+                biased;
+                rejected = served => rejected,
+                () = when_woken(abort.cancelled()) => None,
+            };
+            if let Some(rejected) = rejected {
+                metrics::connection_rejected();
+                shutdown
+                    .run_until_cancelled(Box::pin(overflow.close(address.ip(), rejected)))
+                    .await;
+            }
         }));
     }
 
@@ -284,38 +289,56 @@ async fn when_woken(rare_event: impl Future<Output = ()>) {
     FuturesUnordered::from_iter([rare_event]).next().await;
 }
 
-/// Resolves when an unauthenticated connection is evicted in favor of a new one.
-async fn evicted(pending_slot: Option<PendingSlot>) {
-    match pending_slot {
-        Some(pending_slot) => pending_slot.evicted().await,
-        None => std::future::pending().await,
+/// A connection's place among those that the port serves.
+struct Place {
+    _permit: OwnedSemaphorePermit,
+    slot: Arc<ConnectionSlot>,
+}
+
+impl Place {
+    fn new(permit: OwnedSemaphorePermit, slot: Arc<ConnectionSlot>) -> Self {
+        metrics::connections_changed(1.0);
+        Self { _permit: permit, slot }
     }
 }
 
+impl Drop for Place {
+    fn drop(&mut self) {
+        metrics::connections_changed(-1.0);
+    }
+}
+
+/// Performs the TLS handshake if the port has TLS. Returns None if it fails.
+async fn handshake(stream: Connection, tls: Option<Arc<Tls>>) -> Option<MaybeTlsStream> {
+    let Some(tls) = tls else { return Some(MaybeTlsStream::Plain(stream)) };
+    let failed = |error: &io::Error| {
+        metrics::handshake_failed();
+        tracing::debug!(%error, "a TLS handshake failed");
+    };
+    tls.accept(stream).await.inspect_err(failed).ok()
+}
+
+/// Serves a connection until it ends. Returns it if it is evicted.
 async fn serve_connection(
     gateway: Arc<Gateway>,
     header_case: Arc<HeaderCase>,
-    stream: Connection,
-    tls: Option<Arc<Tls>>,
+    mut handshake: BoxFuture<'static, Option<MaybeTlsStream>>,
     shutdown: CancellationToken,
     mut info: ConnectionInfo,
-) {
-    let stream = match tls {
-        None => MaybeTlsStream::Plain(stream),
-        Some(tls) => match tls.accept(stream).await {
-            Ok(stream) => stream,
-            Err(error) => {
-                metrics::handshake_failed();
-                tracing::debug!(%error, "a TLS handshake failed");
-                return;
-            }
-        },
+    place: Place,
+) -> Option<Rejected> {
+    let mut evicted = pin!(when_woken(place.slot.evicted()));
+    let stream = tokio::select! {
+        biased;
+        stream = &mut handshake => stream?,
+        () = &mut evicted => return Some(Rejected { stream: handshake, client: ClientState::New }),
     };
+    drop(handshake);
 
     info.tls = stream.session();
-    let phase = Arc::new(AtomicU8::new(IDLE));
-    let waits = gateway.client_waits.clone();
-    let io = TokioIo::new(TimeoutStream::new(stream, phase.clone(), &gateway.config, waits));
+    let progress = Arc::new(Progress::default());
+    let (slot, waits) = (place.slot.clone(), gateway.client_waits.clone());
+    let stream = TimeoutStream::new(stream, progress.clone(), slot, &gateway.config, waits);
     let mut builder = http1::Builder::new();
     builder
         .max_headers(SIGNED_HEADERS_MAX)
@@ -325,42 +348,34 @@ async fn serve_connection(
     // hyper shares the service by reference, and tower needs a mutable one.
     let service = Mutex::new(service::new(gateway, info));
     let service = service_fn(move |request: Request<Incoming>| {
-        let is_chunked = request.body().size_hint().exact().is_none();
-        phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
+        progress.begin_request(request.body().size_hint().exact().is_none());
 
-        let (phase, header_case) = (phase.clone(), header_case.clone());
-        let set_idle = move |_| phase.store(IDLE, Ordering::Release);
+        let (progress, header_case) = (progress.clone(), header_case.clone());
         let boxed =
             |body: Incoming| if body.is_end_stream() { Body::empty() } else { Body::new(body) };
         let response = service.lock().call(request.map(boxed));
         response.map_ok(move |mut response| {
+            progress.begin_response();
             header_case.apply(&mut response);
-            response.map(|body| on_body_end(body, set_idle))
+            response.map(|body| on_body_end(body, move |_| progress.end_response()))
         })
     });
 
-    let mut connection = pin!(builder.serve_connection(io, service));
+    let mut connection = builder.serve_connection(TokioIo::new(stream), service);
     let outcome = tokio::select! {
         biased;
-        outcome = connection.as_mut() => outcome,
+        outcome = &mut connection => outcome,
         () = when_woken(shutdown.cancelled()) => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+            Pin::new(&mut connection).graceful_shutdown();
+            (&mut connection).await
+        }
+        () = evicted => {
+            let (stream, client) = connection.into_parts().io.into_inner().into_parts();
+            return Some(Rejected { stream: std::future::ready(Some(stream)).boxed(), client });
         }
     };
     if let Err(error) = outcome {
         tracing::debug!(%error, "a connection broke");
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refusal_says_its_length() {
-        let text = std::str::from_utf8(TOO_MANY).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        assert!(head.contains(&format!("Content-Length: {}", body.len())), "{}", body.len());
-    }
+    None
 }

@@ -12,7 +12,7 @@
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -21,7 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
 use crate::config::GatewayConfig;
+use crate::limits::connection_slot::ConnectionSlot;
 use crate::limits::occupancy::{Occupancy, Occupant};
+use crate::server::overflow::ClientState;
 
 /// Maximum number of bytes that wait in a socket to be sent. Bytes in flight do not count, so a
 /// long link stays full. Without it, each slow reader holds 4 MiB of the kernel's memory and seems
@@ -38,19 +40,43 @@ const SLOW_WRITE: Duration = Duration::from_millis(250);
 const WRITE_WINDOWS: u32 = 4;
 
 /// The connection is waiting for a request.
-pub(super) const IDLE: u8 = 0;
+const IDLE: u8 = 0;
 /// A part of a request's head has arrived.
 const HEAD: u8 = 1;
 /// A request is being handled. Its body has a minimum speed of its own.
-pub(super) const REQUEST: u8 = 2;
+const REQUEST: u8 = 2;
 /// The same for a request whose body comes in HTTP chunks.
-pub(super) const CHUNKED_REQUEST: u8 = 3;
+const CHUNKED_REQUEST: u8 = 3;
+
+/// What a connection is doing. Its service reports this to its stream.
+#[derive(Default)]
+pub(super) struct Progress {
+    phase: AtomicU8,
+    /// Whether the response to the latest request has begun.
+    is_answered: AtomicBool,
+}
+
+impl Progress {
+    pub(super) fn begin_request(&self, is_chunked: bool) {
+        self.phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
+        self.is_answered.store(false, Ordering::Release);
+    }
+
+    pub(super) fn begin_response(&self) {
+        self.is_answered.store(true, Ordering::Release);
+    }
+
+    pub(super) fn end_response(&self) {
+        self.phase.store(IDLE, Ordering::Release);
+    }
+}
 
 /// A stream that fails with a timeout if its client is idle for too long, sends a head too slowly,
 /// or stops reading.
 pub(super) struct TimeoutStream {
     stream: MaybeTlsStream,
-    phase: Arc<AtomicU8>,
+    progress: Arc<Progress>,
+    slot: Arc<ConnectionSlot>,
     /// The phase that `since` belongs to.
     seen: u8,
     since: Option<Instant>,
@@ -71,14 +97,16 @@ pub(super) struct TimeoutStream {
 impl TimeoutStream {
     pub(super) fn new(
         stream: MaybeTlsStream,
-        phase: Arc<AtomicU8>,
+        progress: Arc<Progress>,
+        slot: Arc<ConnectionSlot>,
         config: &GatewayConfig,
         client_waits: Arc<Occupancy>,
     ) -> Self {
         limit_unsent(&stream, UNSENT_BYTES_MAX);
         Self {
             stream,
-            phase,
+            progress,
+            slot,
             seen: IDLE,
             since: None,
             reading: LazyTimer::default(),
@@ -93,9 +121,21 @@ impl TimeoutStream {
         }
     }
 
+    /// Returns the stream of an evicted connection, and what its client is doing.
+    pub(super) fn into_parts(self) -> (MaybeTlsStream, ClientState) {
+        let phase = self.progress.phase.load(Ordering::Acquire);
+        let client = match (phase, self.progress.is_answered.load(Ordering::Acquire)) {
+            _ if self.stuck_since.is_some() => ClientState::Answered,
+            (IDLE, false) => ClientState::New,
+            (HEAD, _) | (_, false) => ClientState::Waiting,
+            (_, true) => ClientState::Answered,
+        };
+        (self.stream, client)
+    }
+
     /// Whether the client has taken too long to send something.
     fn read_is_late(&mut self, context: &mut Context<'_>) -> bool {
-        let phase = self.phase.load(Ordering::Acquire);
+        let phase = self.progress.phase.load(Ordering::Acquire);
         if phase != self.seen {
             (self.seen, self.since) = (phase, None);
         }
@@ -111,8 +151,9 @@ impl TimeoutStream {
     fn record_read(&mut self) {
         // hyper skips the padding of a chunk's size line byte by byte, and would do so for
         // megabytes without a pause.
-        self.must_yield = self.phase.load(Ordering::Acquire) == CHUNKED_REQUEST;
-        if self.phase.compare_exchange(IDLE, HEAD, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+        let phase = &self.progress.phase;
+        self.must_yield = phase.load(Ordering::Acquire) == CHUNKED_REQUEST;
+        if phase.compare_exchange(IDLE, HEAD, Ordering::AcqRel, Ordering::Acquire).is_ok() {
             (self.seen, self.since) = (HEAD, None);
         }
     }
@@ -243,7 +284,17 @@ impl AsyncWrite for TimeoutStream {
         if outcome.is_ready() {
             this.record_written(0);
         }
-        this.watch_write(outcome, context)
+        ready!(this.watch_write(outcome, context))?;
+
+        // After a response, hyper does not read again until the socket becomes readable. So the
+        // idle timer must start here, or a silent client would keep its connection forever.
+        if this.read_is_late(context) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        if this.seen == IDLE {
+            this.slot.end_download();
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

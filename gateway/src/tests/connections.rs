@@ -134,6 +134,18 @@ async fn slow_heads_idle_connections_and_slow_bodies_are_ended() {
 }
 
 #[tokio::test]
+async fn a_connection_that_is_idle_after_a_response_is_closed() {
+    let config = GatewayConfig { idle_timeout: Duration::from_secs(1), ..GatewayConfig::default() };
+    let (address, shutdown, served) = served_with(config).await;
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    ask(&mut stream).await;
+    assert_eq!(read_until(&mut stream, "never").await, "");
+
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_connection_too_many_is_told_so() {
     // A proxy's connections are never closed to make room.
     let trusted_proxies = TrustedProxies::parse(&["127.0.0.0/8"]).unwrap();
@@ -142,6 +154,7 @@ async fn a_connection_too_many_is_told_so() {
     let _kept =
         [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
     let mut third = TcpStream::connect(address).await.unwrap();
+    third.write_all(&TestRequest::new("GET", "/bucket?location").wire()).await.unwrap();
     let response = read_until(&mut third, "</Error>").await;
     assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("SlowDown"), "{response}");
     shutdown.cancel();
@@ -177,9 +190,11 @@ async fn connections_that_sign_nothing_make_room_for_others() {
     }
 
     let mut next = TcpStream::connect(address).await.unwrap();
-    assert_eq!(read_until(&mut silent, "never").await, "", "the oldest goes");
     let mut last = TcpStream::connect(address).await.unwrap();
     assert_eq!(read_until(&mut unsigned, "never").await, "", "a refused request is no proof");
+    silent.write_all(&TestRequest::new("GET", "/bucket?location").wire()).await.unwrap();
+    let refusal = read_until(&mut silent, "never").await;
+    assert!(refusal.starts_with("HTTP/1.1 503 "), "the oldest goes: {refusal}");
 
     for stream in signed.iter_mut().chain([&mut burst[0], &mut next, &mut last]) {
         ask(stream).await;

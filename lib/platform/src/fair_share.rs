@@ -318,6 +318,11 @@ impl Budget {
         self.state.lock().waiting as u64
     }
 
+    /// Returns how much the payer holds.
+    pub fn held_by(&self, payer: &Payer) -> usize {
+        self.state.lock().held_by(payer)
+    }
+
     /// Returns whether another payer holds or waits for a part of the budget.
     pub fn has_other_payer(&self, payer: &Payer) -> bool {
         self.state.lock().payers.keys().any(|other| other != payer)

@@ -4,13 +4,21 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
-use socket2::SockRef;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_util::either::Either;
 
 use crate::hardware::{ByteStream, Port};
 use crate::machine::Machine;
+
+/// TCP keepalive of accepted connections. It detects a vanished peer within two minutes, even while
+/// a request waits and no other timeout applies, and keeps the entries of NATs and firewalls alive.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(6);
 
 /// A connection: a socket of the operating system, or a simulated one.
 pub type Connection = Either<TcpStream, Box<dyn ByteStream>>;
@@ -109,6 +117,7 @@ impl Listener {
                 // Small responses must not wait for a delayed acknowledgement. This fails only if the
                 // connection has ended, which its first read shows.
                 let _ = stream.set_nodelay(true);
+                let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
                 // An IPv6 socket reports an IPv4 peer as `::ffff:a.b.c.d`.
                 peer.set_ip(peer.ip().to_canonical());
                 Ok((Either::Left(stream), peer))

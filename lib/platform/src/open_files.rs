@@ -6,7 +6,7 @@
 //!
 //! | share of the limit | for |
 //! | --- | --- |
-//! | 1/2 | connections of the S3 port |
+//! | 1/2 | connections of the S3 port, including those that are being rejected |
 //! | 1/8 | connections from other nodes |
 //! | 1/8 | connections to the inter-node port that are not authenticated yet |
 //! | 1/8 | container files |

@@ -1,17 +1,18 @@
-//! Charges for the memory of a large response until the client has read it.
+//! Charges for a large response until the client has read it: for its memory, and for its
+//! connection if the client is anonymous.
 //!
-//! The response is in memory already, so it cannot wait for its budget. It is replaced by SlowDown.
+//! The response exists already, so it cannot wait for its budget. It is replaced by SlowDown.
 
 use std::sync::Arc;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::TryFutureExt;
 use platform::fair_share::BudgetGrant;
 use tower::service_fn;
 
-use crate::limits::memory::guarded;
+use crate::limits::memory::{UNCHARGED_BYTES, guarded};
 use crate::limits::payer::anonymous_payer;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response;
@@ -24,7 +25,9 @@ pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
         let exchange = Exchange::of(request.extensions());
 
         inner.call(request).map_ok(move |mut response| {
-            let Err(error) = charge(&exchange, &mut response) else { return response };
+            let charged = charge_memory(&exchange, &mut response)
+                .and_then(|()| charge_connection(&exchange, &response));
+            let Err(error) = charged else { return response };
 
             exchange.state().error = Some(error.code);
             let resource = clip(exchange.uri.path());
@@ -33,7 +36,17 @@ pub(crate) fn layer(mut inner: impl HttpService) -> impl HttpService {
     })
 }
 
-fn charge(exchange: &Exchange, response: &mut Response) -> Result<(), S3Error> {
+/// A short response is sent with one write, so no eviction can interrupt it. Errors are not
+/// protected, because any client can cause a long one.
+fn charge_connection(exchange: &Exchange, response: &Response) -> Result<(), S3Error> {
+    let is_long = response.body().size_hint().upper().is_none_or(|it| it > UNCHARGED_BYTES as u64);
+    match &exchange.connection.slot {
+        Some(slot) if is_long && response.status().is_success() => slot.begin_download(),
+        _ => Ok(()),
+    }
+}
+
+fn charge_memory(exchange: &Exchange, response: &mut Response) -> Result<(), S3Error> {
     let held = response.extensions_mut().remove::<Arc<BudgetGrant>>();
     let Some(LargeBody(bytes)) = response.extensions_mut().remove() else { return Ok(()) };
 

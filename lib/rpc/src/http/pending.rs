@@ -36,7 +36,9 @@ pub struct PendingSlot(Arc<PendingEntry>);
 
 #[derive(Debug)]
 struct PendingEntry {
-    /// Released when the connection is authenticated.
+    list: Arc<Budget>,
+    payer: Payer,
+    /// Released when the connection is authenticated, and while the slot is suspended.
     grant: Mutex<Option<EvictableGrant>>,
     is_authenticated: AtomicBool,
     evicted: Arc<Notify>,
@@ -50,16 +52,15 @@ impl PendingConnections {
 
     /// Adds a connection. If there are too many, another one is evicted.
     pub fn enter(&self, address: IpAddr) -> PendingSlot {
-        // Evict before the new connection is counted. Otherwise a client's second connection would
-        // evict its first if an attacker fills the list with one connection per address.
-        if self.0.is_full() {
-            self.0.evict_one();
-        }
-
-        let (payer, evicted) = (Payer::anonymous(network_of(address)), Arc::new(Notify::new()));
-        let grant = Mutex::new(Some(self.0.reserve_evicting(&payer, 1, Some(evicted.clone()))));
-        let is_authenticated = AtomicBool::new(false);
-        PendingSlot(Arc::new(PendingEntry { grant, is_authenticated, evicted }))
+        let slot = PendingSlot(Arc::new(PendingEntry {
+            list: self.0.clone(),
+            payer: Payer::anonymous(network_of(address)),
+            grant: Mutex::default(),
+            is_authenticated: AtomicBool::new(false),
+            evicted: Arc::default(),
+        }));
+        slot.resume();
+        slot
     }
 
     /// Evicts a connection because the port is full. Returns false if none waits.
@@ -72,21 +73,51 @@ impl PendingSlot {
     /// Records a request with a valid signature, and removes the connection from the pending list.
     pub fn mark_authenticated(&self) {
         if !self.0.is_authenticated.swap(true, Ordering::AcqRel) {
-            *self.0.grant.lock() = None;
+            self.suspend();
         }
     }
 
-    pub(super) fn is_authenticated(&self) -> bool {
+    /// Returns whether the connection has carried a request with a valid signature.
+    pub fn is_authenticated(&self) -> bool {
         self.0.is_authenticated.load(Ordering::Acquire)
     }
 
+    /// Returns the payer for the client's address.
+    pub fn payer(&self) -> &Payer {
+        &self.0.payer
+    }
+
+    /// Removes the connection from the pending list until [`Self::resume`]. The caller must count it
+    /// against another limit meanwhile.
+    pub fn suspend(&self) {
+        *self.0.grant.lock() = None;
+    }
+
+    /// Adds the connection to the pending list as the newest one, unless it is authenticated.
+    pub fn resume(&self) {
+        let PendingEntry { list, payer, grant, evicted, .. } = &*self.0;
+        let mut grant = grant.lock();
+        if grant.is_some() || self.is_authenticated() {
+            return;
+        }
+
+        // Evict before the new connection is counted. Otherwise a client's second connection would
+        // evict its first if an attacker fills the list with one connection per address.
+        if list.is_full() {
+            list.evict_one();
+        }
+        *grant = Some(list.reserve_evicting(payer, 1, Some(evicted.clone())));
+    }
+
     /// Resolves when the connection is evicted and must be closed. Never resolves for an
-    /// authenticated connection.
+    /// authenticated connection, or while the slot is suspended.
     pub async fn evicted(&self) {
-        self.0.evicted.notified().await;
-        if self.is_authenticated() {
-            // The connection was authenticated at the last moment and may stay.
-            std::future::pending::<()>().await;
+        loop {
+            self.0.evicted.notified().await;
+            // A connection that has left the list at the last moment may stay.
+            if self.0.grant.lock().is_some() {
+                return;
+            }
         }
     }
 }
@@ -167,6 +198,18 @@ mod tests {
         let pending = PendingConnections::new(3);
         let all = [1, 2, 3, 9, 9].map(|last| pending.enter(address(last)));
         assert_eq!(all.each_ref().map(is_evicted), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn a_suspended_connection_stays_and_returns_as_the_newest() {
+        let pending = PendingConnections::new(2);
+        let [suspended, second, third] = [1; 3].map(|last| pending.enter(address(last)));
+        suspended.suspend();
+        assert!(!is_evicted(&suspended), "it left the list at the last moment");
+
+        suspended.resume();
+        assert_eq!([&suspended, &second, &third].map(is_evicted), [false, true, false]);
+        assert!(pending.evict_one() && pending.evict_one() && is_evicted(&suspended));
     }
 
     #[test]

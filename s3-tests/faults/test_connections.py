@@ -4,6 +4,7 @@ import collections
 import contextlib
 import pathlib
 import resource
+import select
 import ssl
 
 import pytest
@@ -110,6 +111,17 @@ def outcomes_of_a_burst(address, context, clients):
 def test_a_burst_gets_service_or_slow_down(make_server, tmp_path, has_tls):
     _, address, context = start(make_server, tmp_path, has_tls, connections_max=32)
     assert outcomes_of_a_burst(address, context, 47).keys() == {200, "SlowDown"}
+
+
+@pytest.mark.slow
+def test_a_client_that_is_busy_with_a_burst_has_time_for_its_handshake(make_server, tmp_path):
+    _, address, context = start(make_server, tmp_path, True)
+    with Connection(address) as connection:
+        closed, _, _ = select.select([connection.socket], [], [], 8)
+        assert not closed
+        connection.socket = context.wrap_socket(connection.socket, server_hostname="localhost")
+        connection.send(signed("GET", "/"))
+        assert connection.read_response().status == 200
 
 
 @pytest.mark.slow

@@ -226,7 +226,7 @@ async fn serve(
         };
 
         // Boxed, so that a rejected connection does not keep the memory of a served one.
-        let stream = handshake(stream, tls.clone()).boxed();
+        let stream = handshake(stream, tls.clone(), gateway.config.idle_timeout).boxed();
         let served = match permit {
             None => std::future::ready(Some(Rejected { stream, client: ClientState::New })).boxed(),
             Some(permit) => {
@@ -309,13 +309,20 @@ impl Drop for Place {
 }
 
 /// Performs the TLS handshake if the port has TLS. Returns None if it fails.
-async fn handshake(stream: Connection, tls: Option<Arc<Tls>>) -> Option<MaybeTlsStream> {
+///
+/// A client that opens thousands of connections at once needs many seconds for their handshakes. So
+/// the deadline is long, and eviction limits the stalled ones.
+async fn handshake(
+    stream: Connection,
+    tls: Option<Arc<Tls>>,
+    deadline: Duration,
+) -> Option<MaybeTlsStream> {
     let Some(tls) = tls else { return Some(MaybeTlsStream::Plain(stream)) };
     let failed = |error: &io::Error| {
         metrics::handshake_failed();
         tracing::debug!(%error, "a TLS handshake failed");
     };
-    tls.accept(stream).await.inspect_err(failed).ok()
+    tls.accept(stream, deadline).await.inspect_err(failed).ok()
 }
 
 /// Serves a connection until it ends. Returns it if it is evicted.
@@ -331,6 +338,7 @@ async fn serve_connection(
     let stream = tokio::select! {
         biased;
         stream = &mut handshake => stream?,
+        () = when_woken(shutdown.cancelled()) => return None,
         () = &mut evicted => return Some(Rejected { stream: handshake, client: ClientState::New }),
     };
     drop(handshake);

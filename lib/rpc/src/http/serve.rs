@@ -39,7 +39,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::pending::{PendingConnections, PendingSlot};
-use super::tls::{MaybeTlsStream, Tls};
+use super::tls::{HANDSHAKE_DEADLINE, MaybeTlsStream, Tls};
 use super::user_slots::UserSlot;
 
 /// Maximum number of authenticated connections of an internal listener when its pending list is
@@ -226,7 +226,7 @@ async fn serve_connection(
 ) {
     let stream = match tls {
         None => MaybeTlsStream::Plain(stream),
-        Some(tls) => match tls.accept(stream).await {
+        Some(tls) => match tls.accept(stream, HANDSHAKE_DEADLINE).await {
             Ok(stream) => stream,
             Err(error) => {
                 tracing::debug!(%error, "a TLS handshake failed");

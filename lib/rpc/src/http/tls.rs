@@ -47,8 +47,8 @@ use tokio_rustls::rustls::{
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 use wire::status::{Failure, Status};
 
-/// How long a handshake may take. It needs two round trips and some arithmetic, so a slower client
-/// is probably hostile.
+/// How long a handshake may take, except on the S3 port. It needs two round trips and some
+/// arithmetic, so a slower client is probably hostile.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// How often the files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -266,9 +266,13 @@ impl Tls {
         self.current.read().certificates.clone()
     }
 
-    /// Performs the server side of the TLS handshake. Fails after `HANDSHAKE_DEADLINE`.
-    pub async fn accept(&self, stream: Connection) -> io::Result<MaybeTlsStream> {
-        if self.is_optional_on_loopback() && is_plain_on_loopback(&stream).await? {
+    /// Performs the server side of the TLS handshake. Fails after `deadline`.
+    pub async fn accept(
+        &self,
+        stream: Connection,
+        deadline: Duration,
+    ) -> io::Result<MaybeTlsStream> {
+        if self.is_optional_on_loopback() && is_plain_on_loopback(&stream, deadline).await? {
             return Ok(MaybeTlsStream::Plain(stream));
         }
         let is_internal = self.current.read().client.is_some();
@@ -284,7 +288,7 @@ impl Tls {
             let config = self.current.read().server.clone();
             start.into_stream(config).await
         };
-        let stream = timeout(HANDSHAKE_DEADLINE, handshake).await.map_err(|_| late())??;
+        let stream = timeout(deadline, handshake).await.map_err(|_| late())??;
 
         if is_internal && stream.get_ref().1.peer_certificates().is_none() {
             if let Some(serve) = self.anonymous_handler.get() {
@@ -346,14 +350,14 @@ async fn reload_and_log(tls: Arc<Tls>) {
     }
 }
 
-async fn is_plain_on_loopback(stream: &Connection) -> io::Result<bool> {
+async fn is_plain_on_loopback(stream: &Connection, deadline: Duration) -> io::Result<bool> {
     /// The first byte of a TLS handshake (RFC 8446, 5.1).
     const HANDSHAKE: u8 = 22;
 
     let Some(socket) = socket_of(stream) else { return Ok(false) };
     let mut first = [HANDSHAKE];
     if socket.peer_addr()?.ip().to_canonical().is_loopback() {
-        timeout(HANDSHAKE_DEADLINE, socket.peek(&mut first)).await.map_err(|_| late())??;
+        timeout(deadline, socket.peek(&mut first)).await.map_err(|_| late())??;
     }
     Ok(first != [HANDSHAKE])
 }

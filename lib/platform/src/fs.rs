@@ -2,6 +2,8 @@
 //!
 //! Not here: the files inside a daemon's directory (`disk`).
 
+mod mounts;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -11,6 +13,7 @@ use std::sync::Arc;
 use rustix::fs::Access;
 use rustix::io::Errno;
 
+pub use self::mounts::{missing_mount, path_in_file_system};
 use crate::disk::{self, BlockFile, Directory, DiskIo, FILE_MODE, LOST_AND_FOUND};
 use crate::hardware::{FileSystem, Metadata};
 use crate::machine::Machine;

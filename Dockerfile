@@ -44,11 +44,11 @@ FROM ${BASE} AS base
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/*
-# A user without rights. With `--user` any other will do, because anybody may write both
-# directories.
+# A user without rights. With `--user` any other will do, because anybody may write these
+# directories. The last one lets a restarted container notice that the host has not mounted a disk.
 RUN useradd --system --uid 10001 --create-home --home-dir /data ferrozone \
-    && install -d -o ferrozone -g ferrozone /cluster \
-    && chmod 1777 /data /cluster
+    && install -d -o ferrozone -g ferrozone /cluster /var/lib/ferrozone-state \
+    && chmod 1777 /data /cluster /var/lib/ferrozone-state
 VOLUME /data
 # Published ports reach only what listens on all interfaces. /dev/shm can be written even if the
 # container's file system is read-only.

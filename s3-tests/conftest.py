@@ -63,6 +63,17 @@ def state_directory(tmp_path_factory):
     os.environ["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("state"))
 
 
+@pytest.fixture(scope="session", autouse=True)
+def uninherited_variables():
+    """Keeps the tests' own variables, such as FERROZONE_BIN, from the processes that they start,
+    because a server rejects variables that it does not know. `os.environ` still has them, so a test
+    that passes a copy of it to a server must filter that copy.
+    """
+    for name in os.environ:
+        if name.startswith("FERROZONE_"):
+            os.unsetenv(name)
+
+
 @pytest.fixture(scope="session")
 def server(tmp_path_factory):
     server = with_alt(servers.make(tmp_path_factory.mktemp("server")).start())

@@ -84,6 +84,11 @@ impl Owner {
         self.uid == 0
     }
 
+    /// Returns the user's home directory, if it has an account.
+    pub(crate) fn home(self) -> Option<PathBuf> {
+        self.account().map(|account| account.home)
+    }
+
     /// Makes this user the owner of a directory, but not of its contents.
     ///
     /// Fails if a user other than root can change where the path leads. With a symbolic link, the

@@ -27,6 +27,7 @@ use crate::api::CliContext;
 use crate::connection::ConnectionArgs;
 use crate::output::is_agreed;
 use crate::owner::{Owner, switch_to_owner};
+use crate::server::environment::Environment;
 
 /// Arguments of `ferrozone recover`.
 #[derive(Debug, Args)]
@@ -74,10 +75,11 @@ pub(crate) struct RecoverArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(mut args: RecoverArgs) -> anyhow::Result<ExitCode> {
+    let environment = Environment::with([]);
     let mut config =
-        Config::load_with_directories(args.config.as_deref(), std::env::vars(), &args.directories)
-            .context(SetupError)?;
+        environment.load(args.config.as_deref(), &args.directories).context(SetupError)?;
+    args.config = environment.config_file(args.config.as_deref());
     crate::minio_volume::locate(&mut config);
     switch_to_owner(config.all_disks(), Owner::of_directories)?;
     if args.confirm {
@@ -159,7 +161,7 @@ fn running_store(args: &RecoverArgs, config: &Config) -> anyhow::Result<CliConte
         |disk: &&PathBuf| Endpoints::file(disk).metadata().and_then(|it| it.modified()).ok();
     let newest = config.all_disks().max_by_key(written).cloned();
     let files = match config.cluster.key_file {
-        Some(_) => ConnectionArgs::of_files(args.config.clone(), args.directories.first().cloned()),
+        Some(_) => ConnectionArgs::of_files(args.config.clone(), newest),
         None => ConnectionArgs::of_files(None, newest),
     };
     let api = files.admin_client()?;

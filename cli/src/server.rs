@@ -7,6 +7,8 @@
 //!
 //! Not here: how a node starts and stops (the crate `node`).
 
+pub(crate) mod environment;
+
 use std::io::{IsTerminal, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,7 +16,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::FalseyValueParser;
 use node::config::{Config, Role, Secret};
@@ -27,10 +29,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::host::HostPort;
 use wire::names::BucketName;
 
+use self::environment::{Environment, TEMPORARY_VARIABLE};
 use crate::connection::has_one_candidate;
 use crate::connection::registry::Registration;
 use crate::minio::MinioFlags;
 use crate::minio_volume::{self, Volume};
+use crate::output::usage;
 use crate::owner::{Owner, switch_to_owner};
 use crate::show::quoted;
 use crate::temporary::{self, TemporaryStore};
@@ -39,6 +43,9 @@ use crate::{provision, ready, restart};
 /// Maximum number of threads for blocking work, such as disk access. Each thread costs its stack.
 const BLOCKING_THREADS_MAX: usize = 128;
 
+const JOIN_VARIABLE: &str = "FERROZONE_JOIN";
+const JOIN_FILE_VARIABLE: &str = "FERROZONE_JOIN_FILE";
+
 /// Whether the log shows only warnings and errors, so that a new user sees the banner first.
 static IS_LOG_QUIET: AtomicBool = AtomicBool::new(false);
 
@@ -46,7 +53,8 @@ static IS_LOG_QUIET: AtomicBool = AtomicBool::new(false);
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
     /// The data directory, or one directory per disk, such as /d{1...4}. Two or more disks tolerate
-    /// 1 disk failure without data loss, and five or more tolerate 2 [default: ./ferrozone-data].
+    /// 1 disk failure without data loss, and five or more tolerate 2 [default: FERROZONE_DISKS,
+    /// FERROZONE_DATA_DIR or ./ferrozone-data].
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     /// The data directory, as an alternative to DIR.
@@ -56,18 +64,18 @@ pub(crate) struct ServerArgs {
     /// whose disks are not mounted.
     #[arg(long, env = "FERROZONE_ONE_DEVICE", value_parser = FalseyValueParser::new())]
     one_device: bool,
-    /// Configuration file (docs/reference/configuration.md).
+    /// Configuration file (docs/reference/configuration.md) [default: FERROZONE_CONFIG].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Listen address for S3. Port 0 picks a free port [default: 127.0.0.1:9000].
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", env = "FERROZONE_S3_ADDR")]
     s3_addr: Option<SocketAddr>,
     /// Listen address for health checks, metrics and the admin API [default: 127.0.0.1:9001].
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", env = "FERROZONE_ADMIN_ADDR")]
     admin_addr: Option<SocketAddr>,
     /// Listen address for the web console [default: 127.0.0.1:9003, or a free port if it is in
     /// use].
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", env = "FERROZONE_CONSOLE_ADDR")]
     console_addr: Option<SocketAddr>,
     /// The host name or address at which other nodes reach this one. Without --join, the store
     /// permanently becomes the first node of a cluster. All ports then listen on the network
@@ -77,10 +85,10 @@ pub(crate) struct ServerArgs {
     advertise: Option<HostPort>,
     /// Join a cluster with a token from `ferrozone cluster token`. A node that has joined ignores
     /// it.
-    #[arg(long, value_name = "TOKEN", env = "FERROZONE_JOIN", hide_env_values = true)]
+    #[arg(long, value_name = "TOKEN", env = JOIN_VARIABLE, hide_env_values = true)]
     join: Option<String>,
     /// Read the token from a file, which hides it from other users of this machine.
-    #[arg(long, value_name = "FILE", env = "FERROZONE_JOIN_FILE", conflicts_with = "join")]
+    #[arg(long, value_name = "FILE", env = JOIN_FILE_VARIABLE)]
     join_file: Option<PathBuf>,
     /// Nodes that start together and share a secret instead of a token. The first creates the
     /// cluster if all others are empty. After an address change, the new address of any other node.
@@ -101,6 +109,7 @@ pub(crate) struct ServerArgs {
     /// Act as a drop-in replacement for another server, with its flags, variables and defaults
     /// (docs/guides/minio-drop-in.md).
     #[arg(long, value_name = "SERVER", value_parser = ["minio"], overrides_with = "compat")]
+    #[arg(env = "FERROZONE_COMPAT")]
     compat: Option<String>,
     /// Unix socket on which the server answers `ferrozone ready`.
     #[arg(long, value_name = "FILE", env = ready::SOCKET_VARIABLE)]
@@ -112,17 +121,58 @@ pub(crate) struct ServerArgs {
     #[arg(conflicts_with_all = ["advertise", "join", "join_file"])]
     temporary: bool,
     /// Stop when standard input is closed, so that the server never outlives its parent process.
-    #[arg(long)]
+    #[arg(long, env = "FERROZONE_STOP_WITH_STDIN", value_parser = FalseyValueParser::new())]
     stop_with_stdin: bool,
     // It comes last, because its heading applies to all later options.
     #[command(flatten)]
     minio: MinioFlags,
 }
 
+impl ServerArgs {
+    /// Applies the variables that a flag of another name overrides, which clap cannot express.
+    fn complete(&mut self, environment: &Environment) -> anyhow::Result<()> {
+        if let (Some(token), Some(file)) = (&self.join, &self.join_file) {
+            let is_token_flag = environment.get(JOIN_VARIABLE) != Some(token.as_str());
+            let is_file_flag = environment.get(JOIN_FILE_VARIABLE) != file.to_str();
+            match (is_token_flag, is_file_flag) {
+                (true, false) => self.join_file = None,
+                (false, true) => self.join = None,
+                _ => return Err(usage("specify either --join or --join-file")),
+            }
+        }
+
+        let has_store =
+            self.config.is_some() || self.data_dir.is_some() || !self.directories.is_empty();
+        let value = environment.get(TEMPORARY_VARIABLE).filter(|_| !has_store && !self.temporary);
+        self.temporary |= match value.map(str::to_lowercase).as_deref() {
+            None | Some("0" | "false" | "no" | "off") => false,
+            Some("1" | "true" | "yes" | "on") => {
+                self.check_temporary(environment).context(SetupError)?;
+                true
+            }
+            Some(_) => return Err(usage(format!("{TEMPORARY_VARIABLE} must be true or false"))),
+        };
+        Ok(())
+    }
+
+    fn check_temporary(&self, environment: &Environment) -> anyhow::Result<()> {
+        ensure!(
+            self.advertise.is_none() && self.join.is_none() && self.join_file.is_none(),
+            "a temporary server cannot be a node of a cluster. Unset {TEMPORARY_VARIABLE}"
+        );
+        environment.check_temporary()
+    }
+}
+
 /// Runs the server until a signal stops it.
-pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(mut args: ServerArgs) -> anyhow::Result<ExitCode> {
+    let compat = args.compat.clone().map(|name| ("FERROZONE_NODE__COMPAT".to_owned(), name));
+    let environment = Environment::with(compat.into_iter().chain(args.minio.variables()));
+    args.complete(&environment)?;
+
     let store = args.temporary.then(TemporaryStore::create).transpose().context(SetupError)?;
-    let config = configure(&args, store.as_ref()).context(SetupError)?;
+    let config = configure(&args, &environment, store.as_ref()).context(SetupError)?;
+    args.config = environment.config_file(args.config.as_deref());
     // Root's own server, as in a container, may need root's secrets and ports.
     if std::env::var_os("SUDO_USER").is_some() {
         switch_to_owner(config.all_disks(), Owner::of_server_under_sudo).context(SetupError)?;
@@ -134,6 +184,9 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
             "ignored {name}, a setting of MinIO that has no effect {place} \
              (docs/guides/minio-drop-in.md)"
         );
+    }
+    for name in environment.overridden(&config) {
+        tracing::warn!("ignored {name}, because the command line specifies other directories");
     }
     raise_open_files();
     // A temporary server would come back with other ports and without its data.
@@ -162,14 +215,16 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Result<Config> {
+fn configure(
+    args: &ServerArgs,
+    environment: &Environment,
+    store: Option<&TemporaryStore>,
+) -> anyhow::Result<Config> {
     let directories: Vec<PathBuf> =
         args.data_dir.iter().chain(&args.directories).cloned().collect();
-    let compat = args.compat.clone().map(|name| ("FERROZONE_NODE__COMPAT".to_owned(), name));
-    let environment = std::env::vars().chain(compat).chain(args.minio.variables());
     let mut config = match store {
-        Some(store) => store.config(environment)?,
-        None => Config::load_with_directories(args.config.as_deref(), environment, &directories)?,
+        Some(store) => store.config(environment.without_store())?,
+        None => environment.load(args.config.as_deref(), &directories)?,
     };
     if args.minio.is_any_given() && !config.is_minio() {
         bail!("MinIO options, such as --address and --console-address, need --compat minio");
@@ -200,6 +255,8 @@ fn configure(args: &ServerArgs, store: Option<&TemporaryStore>) -> anyhow::Resul
     if let Some(file) = &args.provision {
         provision::check(file, &config)?;
     }
+    let flags = ServerArgs::augment_args(clap::Command::new("server"));
+    environment.reject_unknown(&flags, args.provision.as_deref())?;
     Ok(config)
 }
 

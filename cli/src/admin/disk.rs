@@ -4,18 +4,17 @@
 //!
 //! Not here: whole nodes (`node`).
 
-use std::path::{Path, PathBuf};
+mod adopt;
+mod replace;
+
 use std::process::ExitCode;
-use std::time::Duration;
 
 use admin_api::{
     DecommissionDatanode, ErrorResponse, ForgetDatanode, GetDatanode, GetDatanodeDamage,
     GetDatanodeLoss, Loss, RecommissionDatanode,
 };
-use anyhow::Context;
 use clap::{Args, Subcommand};
-use node::config::STORE_ON_MINIO_DRIVE;
-use serde_json::json;
+use node::config::Config;
 use wire::cluster::node::LivenessInfo;
 use wire::scm::operator::{DatanodeInfo, GetRepair, ListDatanodes, OperationalInfo, RepairInfo};
 use wire::storage::health::Health;
@@ -24,15 +23,7 @@ use super::waiting::{Progress, WaitArgs, call_retrying};
 use super::word;
 use crate::api::CliContext;
 use crate::connection::ConnectionArgs;
-use crate::connection::registry::directories_of_server_on;
-use crate::output::print_result;
-use crate::owner::{Owner, is_root, switch_to_owner};
 use crate::show::{count, short, size, span, table};
-
-const PACKAGE_CONFIG: &str = "/etc/ferrozone/node.toml";
-
-/// How long `replace` waits for a running server to format the disk. It checks every second.
-const FORMAT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `ferrozone disk`.
 #[derive(Debug, Args)]
@@ -74,17 +65,14 @@ enum DiskCommand {
     /// Replace a failed disk by the empty one that is mounted in its place.
     ///
     /// Run it on the disk's node, as root or as the server's user.
-    Replace {
-        /// The mount point, as it appears in the server's configuration.
-        dir: PathBuf,
-    },
+    ///
+    /// The server rebuilds the old disk's data on it. The old disk is not changed.
+    Replace(replace::ReplaceArgs),
     /// Move a disk with its data to another node of the cluster.
     ///
-    /// Run it where the disk is mounted, as root or as the server's user.
-    Adopt {
-        /// The mount point. No server may be using the disk.
-        dir: PathBuf,
-    },
+    /// Run it where the disk is mounted, as root or as the server's user. It sets the old node's
+    /// metadata and keys aside, unless a quorum or a last copy depends on them.
+    Adopt(adopt::AdoptArgs),
 }
 
 pub(crate) async fn run(DiskArgs { connection, command }: DiskArgs) -> anyhow::Result<ExitCode> {
@@ -96,88 +84,17 @@ pub(crate) async fn run(DiskArgs { connection, command }: DiskArgs) -> anyhow::R
             drain(&context()?, &disk, force, waiting).await?
         }
         DiskCommand::Remove { disk, force } => remove(&context()?, &disk, force).await?,
-        DiskCommand::Replace { dir } => replace(&connection, &dir).await?,
-        DiskCommand::Adopt { dir } => {
-            switch_to_owner([&dir], Owner::of_directories)?;
-            let former = node::disks::allow_adoption(&dir)?;
-            let text = format!(
-                "{} no longer belongs to {}. Start a node of the same cluster with it, and its \
-                 objects are used there.\nIts metadata and keys were set aside in replaced-*. \
-                 Delete that directory when `ferrozone status` reports no problem.\n",
-                dir.display(),
-                former.as_ref().map_or("a node".to_owned(), |name| format!("node {name}")),
-            );
-            print_result(connection.json, &json!({ "dir": dir, "former_node": former }), &text)?;
-        }
+        DiskCommand::Replace(args) => replace::run(&connection, args).await?,
+        DiskCommand::Adopt(args) => adopt::run(&connection, args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lets the server format an empty directory, and waits for that if the server is running.
-async fn replace(connection: &ConnectionArgs, dir: &Path) -> anyhow::Result<()> {
-    let running = directories_of_server_on(dir);
-
-    // A store on MinIO's volume uses a subdirectory of each disk, which a new disk lacks.
-    let inner = std::path::absolute(dir)?.join(STORE_ON_MINIO_DRIVE);
-    let dir = if running.as_ref().is_some_and(|all| all.contains(&inner)) {
-        inner.as_path()
-    } else {
-        dir
-    };
-    if dir.ends_with(STORE_ON_MINIO_DRIVE) && !dir.exists() {
-        std::fs::create_dir(dir).with_context(|| format!("create {}", dir.display()))?;
-    }
-    node::disks::check_replacement(dir)?;
-
-    // A new file system belongs to root, and the server could not write to it.
-    if is_root() {
-        let mut directories = running.clone().map_or_else(|| connection.named_directories(), Ok)?;
-        if directories.is_empty() {
-            directories = directories_of_package(dir).unwrap_or_default();
-        }
-        if let Some(owner) = Owner::of_store(&directories).or_else(|| Owner::of(dir))
-            && !owner.is_root()
-        {
-            owner.take(dir)?;
-            owner.switch()?;
-        }
-    }
-    node::disks::allow_replacement(dir)?;
-
-    let path = dir.display();
-    let text = if running.is_some() {
-        let is_formatted = async {
-            while !node::disks::is_formatted(dir) {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        tokio::time::timeout(FORMAT_TIMEOUT, is_formatted).await.map_err(|_| {
-            let message = format!(
-                "{path} is marked as a replacement, but the server has not formatted it within {} \
-                 s. For the reason, run: ferrozone status",
-                FORMAT_TIMEOUT.as_secs()
-            );
-            ErrorResponse::new("unavailable", message)
-        })?;
-        format!("The server has formatted {path}. To follow the rebuild, run: ferrozone status\n")
-    } else {
-        let caveat = match is_root() {
-            true => " It belongs to root, so change its owner if the server runs as another user.",
-            false => "",
-        };
-        format!(
-            "Marked {path} as a replacement. No running server that uses it was found. The server \
-             formats it at its next start, or within seconds if it is running.{caveat}\n"
-        )
-    };
-    print_result(connection.json, &json!({"dir": dir, "is_formatted": running.is_some()}), &text)
-}
-
-/// Returns the directories of the Debian package's service, if `dir` is one of them.
-fn directories_of_package(dir: &Path) -> Option<Vec<PathBuf>> {
-    let package = ConnectionArgs::of_files(Some(PACKAGE_CONFIG.into()), None);
-    let (directories, dir) = (package.named_directories().ok()?, std::path::absolute(dir).ok()?);
-    directories.contains(&dir).then_some(directories)
+/// Returns the configuration of the server on this machine, or the default if there is no one such
+/// server.
+fn local_config(connection: &ConnectionArgs) -> anyhow::Result<Config> {
+    let of_server = connection.local_server().and_then(|server| server.config());
+    of_server.or_else(|_| Config::load(None, std::env::vars()))
 }
 
 async fn cancel_drain(context: &CliContext, id: String) -> anyhow::Result<()> {

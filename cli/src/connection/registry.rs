@@ -172,7 +172,7 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns whether a server holds a file, or `None` if that cannot be told.
-fn is_locked(file: &Path) -> Option<bool> {
+pub(crate) fn is_locked(file: &Path) -> Option<bool> {
     match flock(File::open(file).ok()?, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Some(false),
         Err(error) => (error == rustix::io::Errno::WOULDBLOCK).then_some(true),

@@ -13,16 +13,14 @@ use crate::stopwatch::wait_until;
 /// Maximum time for a server to start. A debug build on a busy machine needs much less.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Variables of the caller's environment that would change what a test sees.
-const REMOVED_VARIABLES: [&str; 7] = [
-    "FERROZONE_CONFIG",
-    "FERROZONE_DATA_DIR",
-    "FERROZONE_ADMIN_URL",
-    "AWS_ENDPOINT_URL",
-    "FERROZONE_ROOT_USER",
-    "FERROZONE_ROOT_PASSWORD",
-    "RUST_LOG",
-];
+/// Returns whether a variable of the caller's environment would change what a test sees, or be
+/// rejected by a server. Settings such as `FERROZONE_OM__CACHE` pass, so that benchmarks can be
+/// tuned.
+fn is_withheld(name: &str) -> bool {
+    let is_setting = name.contains("__") || name == "FERROZONE_LOG";
+    ["AWS_ENDPOINT_URL", "RUST_LOG"].contains(&name)
+        || name.starts_with("FERROZONE_") && !is_setting
+}
 
 /// A path, or a temporary directory that is deleted when its owner is dropped.
 pub(crate) type Directory = Box<dyn AsRef<Path> + Send + Sync>;
@@ -44,7 +42,7 @@ impl Program {
     /// Returns a command that runs the program.
     pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
-        for name in REMOVED_VARIABLES {
+        for (name, _) in std::env::vars_os().filter(|it| is_withheld(&it.0.to_string_lossy())) {
             command.env_remove(name);
         }
         command

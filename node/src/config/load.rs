@@ -9,9 +9,14 @@ use platform::fs;
 use super::keys::{check_key, check_keys};
 use super::minio;
 use super::sections::Config;
+use super::variables::{
+    DISKS_VARIABLE, METADATA_DIRS_VARIABLE, PREFIX, directories_in, is_service_link,
+};
 
-/// Prefix of environment variables that set a key.
-const ENVIRONMENT_PREFIX: &str = "FERROZONE_";
+/// The home of the Debian package's user, which is also its default data directory.
+const SERVICE_HOME: &str = "/var/lib/ferrozone";
+/// The state directory that the package and the image provide outside the data directory.
+const SERVICE_STATE_DIR: &str = "/var/lib/ferrozone-state";
 
 impl Config {
     /// Reads the file, if any, and applies the environment on top of it.
@@ -48,14 +53,17 @@ impl Config {
         let data_dir_is_given = table.contains_key("data_dir");
         let environment: Vec<_> = environment.collect();
         for (name, value) in &environment {
-            let Some(path) =
-                name.strip_prefix(ENVIRONMENT_PREFIX).filter(|path| path.contains("__"))
-            else {
-                continue;
-            };
+            let is_key = name.contains("__") && !is_service_link(name, value);
+            let Some(path) = name.strip_prefix(PREFIX).filter(|_| is_key) else { continue };
             set(&mut table, &path.to_lowercase(), value)
                 .with_context(|| format!("environment variable {name}"))?;
         }
+
+        let mut directories = match directories {
+            [] => directories_in(&environment, DISKS_VARIABLE)?,
+            given => given.to_vec(),
+        };
+        let metadata_dirs = directories_in(&environment, METADATA_DIRS_VARIABLE)?;
 
         let given_file = file.map(|file| format!("--config {}", quoted(file)));
         let given_arguments =
@@ -64,7 +72,6 @@ impl Config {
 
         // Fill in the keys that are not set, where their defaults depend on others.
         let mut minio_events = Default::default();
-        let mut directories = directories.to_vec();
         let is_minio = get(&table, "node.compat").and_then(toml::Value::as_str) == Some("minio");
         let mut variables = minio::Variables::of(&environment);
         if is_minio {
@@ -88,6 +95,9 @@ impl Config {
         }
         if !directories.is_empty() {
             config.disks = directories;
+        }
+        if !metadata_dirs.is_empty() {
+            config.metadata_dirs = metadata_dirs;
         }
         config.expand_disks()?;
         config.check()?;
@@ -157,15 +167,24 @@ fn quoted(path: &Path) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// Returns the directory that the XDG Base Directory Specification gives this program for its
-/// state.
+/// Returns the directory for this program's state, as in the XDG Base Directory Specification. The
+/// service's own directory comes before the home, which is absent whenever the data is.
 fn state_dir(environment: &[(String, String)]) -> Option<PathBuf> {
     let path = |variable: &str| {
         let (_, value) = environment.iter().find(|(name, _)| name == variable)?;
         Some(PathBuf::from(value)).filter(|path| path.is_absolute())
     };
-    let in_home = || Some(path("HOME").filter(|home| fs::is_dir(home))?.join(".local/state"));
-    Some(path("XDG_STATE_HOME").or_else(in_home)?.join("ferrozone"))
+    if let Some(base) = path("XDG_STATE_HOME") {
+        return Some(base.join("ferrozone"));
+    }
+
+    // Root can write to the service's directory without being the service.
+    let (home, of_service) = (path("HOME")?, Path::new(SERVICE_STATE_DIR));
+    let may_be_service = home == Path::new(SERVICE_HOME) || !rustix::process::getuid().is_root();
+    if may_be_service && fs::is_dir(of_service) && !fs::current().is_read_only(of_service) {
+        return Some(of_service.to_owned());
+    }
+    fs::is_dir(&home).then(|| home.join(".local/state/ferrozone"))
 }
 
 /// Moves the default addresses of S3 and the admin API to `node.listen`.

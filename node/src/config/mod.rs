@@ -2,8 +2,8 @@
 //! example, `FERROZONE_OM__DELETE_GRACE=10s` sets `om.delete_grace`.
 //!
 //! The module `keys` lists every configuration key. An unknown key is an error that suggests the
-//! closest known one, so that a typo does not silently leave a default in place. Only variables
-//! with `__` in their name are read as keys.
+//! closest known one, so that a typo does not silently leave a default in place. Variables
+//! with `__` in their name are read as keys, and `variables` checks the others.
 //!
 //! Relative paths in a file are resolved against the file's directory, so that a node's directory
 //! can be moved as a unit.
@@ -21,6 +21,7 @@ mod roles;
 mod sections;
 mod units;
 mod validate;
+mod variables;
 
 pub(crate) use disks::{BEFORE_UPGRADE, DATANODE_NAME, STORE_NAMES};
 pub(crate) use minio::ADMIN_PORT as MINIO_ADMIN_PORT;
@@ -33,6 +34,7 @@ pub use sections::{
     S3, Scm, Secret, Vault,
 };
 pub use units::{Size, Span};
+pub use variables::{DISKS_VARIABLE, METADATA_DIRS_VARIABLE, reject_unknown_variables};
 
 #[cfg(test)]
 mod tests {

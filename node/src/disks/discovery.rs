@@ -101,6 +101,8 @@ pub(crate) struct DirectoryInfo {
     pub(crate) is_replacement: bool,
     /// Whether `ferrozone disk adopt` has released it to any node of its cluster.
     pub(super) is_released: bool,
+    /// The mount point above it that `/etc/fstab` lists, if nothing is mounted there.
+    missing_mount: Option<PathBuf>,
     /// Why it cannot be used, for example because it holds another object store's data.
     foreign: Option<String>,
     /// Set if one of its replicas needs an older or a newer version, with the error message.
@@ -169,6 +171,7 @@ impl DirectoryInfo {
             is_released: released.is_some() && complete.is_empty(),
             wrong_level: check_levels(path, &complete).err().map(|error| error.to_string()),
             is_replacement: fs::exists(&path.join(REPLACE_NAME)),
+            missing_mount: fs::missing_mount(path),
             foreign: usable.err().map(|error| error.to_string()),
             list,
             cluster,
@@ -370,6 +373,15 @@ async fn discover_disks(
         let why = format!("it is empty, so it may not be mounted (missing: {missing})");
         excluded.insert(dir_info.path, why);
     }
+    // A disk that is being added has no record yet.
+    for at in found.iter().filter(|at| has_data && at.is_empty() && !at.is_replacement) {
+        if let Some(mount_point) = &at.missing_mount {
+            let why =
+                format!("nothing is mounted at {}, which /etc/fstab lists", mount_point.display());
+            excluded.insert(at.path.clone(), why);
+        }
+    }
+    found.retain(|dir_info| !excluded.contains_key(&dir_info.path));
 
     if let Some(why) = found.iter().find_map(|at| at.wrong_level.as_ref()) {
         bail!("{why}");
@@ -541,7 +553,7 @@ impl DiscoveredDisks {
             let copies = on_each(self.inventory.keys().map(find), &mut BTreeMap::new()).await;
             for copy in copies.into_iter().flatten() {
                 let (copy, file) = (copy.display(), file.display());
-                tracing::warn!(%copy, %file, "a data disk still has a copy of a secret file: delete it");
+                tracing::warn!(%copy, %file, "a data disk still has a copy of a secret file: delete it once the configured file is backed up");
             }
         }
     }

@@ -17,7 +17,8 @@
 //! Code map:
 //! * `discovery`: decides at startup which directories to use. `data_dir`, `foreign_data`,
 //!   `mount_record` and `only_copy` reject directories of other stores and unmounted disks;
-//! * `adoption`: moves a disk to another node;
+//! * `adoption`: moves a disk to another node. `replacement`: checks the directory of a new disk.
+//!   Both find the machine's other disks with `nearby`;
 //! * `list`, `inventory`, `shared_files`: the files on each disk;
 //! * `disk`: one disk in service, and its datanode. `set`: all of them;
 //! * `watermarks`: the committed log positions that the disks have recorded, for rollback
@@ -35,12 +36,16 @@ mod foreign_data;
 pub(crate) mod inventory;
 pub(crate) mod list;
 pub(crate) mod mount_record;
+mod nearby;
 pub(crate) mod only_copy;
+mod replacement;
 pub(crate) mod set;
 pub(crate) mod shared_files;
 pub(crate) mod watermarks;
 
-pub use self::adoption::allow_adoption;
+pub use self::adoption::{Adoption, Obstacle};
 pub use self::foreign_data::has_store;
 pub use self::inventory::newest_page as newest_watermark_page;
 pub use self::list::{allow_replacement, check_replacement, is_formatted};
+pub use self::mount_record::directories_with_store;
+pub use self::replacement::ReplacementSite;

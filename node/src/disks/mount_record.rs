@@ -7,8 +7,9 @@
 //! by the paths of the directories.
 //!
 //! A server in a new Docker container, or run by a different user, finds no record. It can then
-//! only notice that several empty directories are on the same device, as unmounted mount points
-//! would be. In that case it starts only with `--one-device` or in the MinIO drop-in mode.
+//! only consult `/etc/fstab`, and notice that several empty directories are on the same device, as
+//! unmounted mount points would be. In the latter case it starts only with `--one-device` or in the
+//! MinIO drop-in mode.
 //!
 //! The record also keeps a copy of the disks' *commit watermark*: the latest Raft log positions
 //! known to be committed. Metadata that lacks them was rolled back (`recovery::rollback`). This
@@ -31,6 +32,7 @@ use wire::cluster::recovery::CommitWatermark;
 use wire::ids::ClusterId;
 
 use super::blocking::on_disk;
+use super::{has_store, is_formatted};
 use crate::config::{Config, STORE_ON_MINIO_DRIVE};
 use crate::files::{read_json, write_json};
 
@@ -42,6 +44,9 @@ struct MountRecord {
     cluster: ClusterId,
     /// The mount point of each directory that the node used at its last start.
     mount_points: BTreeMap<PathBuf, PathBuf>,
+    /// Where each was within its file system. That reveals a missing disk below a bind mount.
+    #[serde(default)]
+    inner_paths: BTreeMap<PathBuf, PathBuf>,
     /// The ids of those disks.
     #[serde(default)]
     disks: BTreeSet<Uuid>,
@@ -67,18 +72,24 @@ struct RecordedDirectory {
     is_mounted: bool,
 }
 
+/// What is known about the disk that belongs below a directory.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum MountState {
+    Unknown,
+    /// The directory is mounted as it was at the last start.
+    AsRecorded,
+    /// Nothing is mounted at this mount point.
+    Missing(PathBuf),
+}
+
 /// Fails if the node's directories may be unmounted disks. Call it only if all of them are empty.
 /// `devices` has the device of each existing directory that is not marked as a replacement.
 pub(crate) async fn reject_unmounted(
     config: &Config,
     devices: &[(&Path, u64)],
 ) -> anyhow::Result<()> {
-    // An unmounted MinIO drive no longer shows that the store was in a subdirectory.
-    let named = named_directories(config).into_iter();
-    let named = named.flat_map(|dir| [dir.join(STORE_ON_MINIO_DRIVE), dir]).collect();
-    let own = Some(config.clone()).filter(keeps_data);
-    let read = move || Ok(own.as_ref().and_then(record_directory).map(|dir| look_up(&dir, &named)));
-    let recorded = on_disk(read).await.ok().flatten().unwrap_or_default();
+    let own = config.clone();
+    let recorded = on_disk(move || Ok(recorded_directories(&own))).await.unwrap_or_default();
     if let Some((dir, recorded)) = recorded.iter().find(|(_, recorded)| !recorded.is_mounted) {
         bail!(
             "{} has no data, and nothing is mounted at {}, where it was at the last start. \
@@ -87,6 +98,16 @@ pub(crate) async fn reject_unmounted(
             dir.display(),
             recorded.mount_point.display(),
             recorded.record.display()
+        );
+    }
+
+    let named = Some(config).filter(|it| keeps_data(it) && !it.is_temporary).map(named_directories);
+    let find = move || Ok(named.iter().flatten().find_map(|dir| fs::missing_mount(dir)));
+    if let Ok(Some(mount_point)) = on_disk(find).await {
+        bail!(
+            "/etc/fstab lists a file system at {}, but it is not mounted, so a new store would be \
+             on the wrong disk. Nothing was changed. Mount it, or remove it from that file",
+            mount_point.display()
         );
     }
 
@@ -107,6 +128,48 @@ pub(crate) async fn reject_unmounted(
         }
     }
     Ok(())
+}
+
+/// Returns what the records say about the node's directories. Blocking.
+fn recorded_directories(config: &Config) -> BTreeMap<PathBuf, RecordedDirectory> {
+    // An unmounted MinIO drive no longer shows that the store was in a subdirectory.
+    let named = named_directories(config).into_iter();
+    let named = named.flat_map(|dir| [dir.join(STORE_ON_MINIO_DRIVE), dir]).collect();
+    let dir = record_directory(config).filter(|_| keeps_data(config));
+    dir.map(|dir| look_up(&dir, &named)).unwrap_or_default()
+}
+
+/// Returns whether the disk of one directory is mounted. `config` says where the records are.
+/// Blocking.
+pub(crate) fn mount_state(config: &Config, dir: &Path) -> MountState {
+    let alone = Config { disks: vec![dir.to_owned()], metadata_dirs: Vec::new(), ..config.clone() };
+    let recorded = recorded_directories(&alone).into_values().min_by_key(|it| it.is_mounted);
+    match (recorded, fs::missing_mount(dir)) {
+        (_, Some(mount_point))
+        | (Some(RecordedDirectory { mount_point, is_mounted: false, .. }), None) => {
+            MountState::Missing(mount_point)
+        }
+        (Some(_), None) => MountState::AsRecorded,
+        (None, None) => MountState::Unknown,
+    }
+}
+
+/// Returns those of a node's directories that have a store, or had one on a disk that is not
+/// mounted. Blocking.
+pub fn directories_with_store(config: &Config) -> Vec<PathBuf> {
+    let recorded = recorded_directories(config);
+    let is_used = |dir: PathBuf| {
+        has_store(&dir) || is_formatted(&dir) || recorded.get(&dir).is_some_and(|it| !it.is_mounted)
+    };
+    let mut dirs = Vec::from_iter(named_directories(config));
+    dirs.retain(|dir| is_used(dir.clone()) || is_used(dir.join(STORE_ON_MINIO_DRIVE)));
+    dirs
+}
+
+/// Returns the directories of each store that this user has run on this machine. Blocking.
+pub(crate) fn known_stores(config: &Config) -> Vec<(ClusterId, Vec<PathBuf>)> {
+    let records = record_directory(config).map(|dir| records_in(&dir)).unwrap_or_default();
+    records.into_iter().map(|(_, it)| (it.cluster, it.mount_points.into_keys().collect())).collect()
 }
 
 /// Returns this store's mount record for the node's directories. `present` has the ids of the disks
@@ -142,15 +205,23 @@ pub(crate) async fn write(
     let keep = move || {
         let dir =
             record_directory(&config).context("the user has no writable home outside the data")?;
-        let mut mount_points = BTreeMap::new();
+        let (mut mount_points, mut inner_paths) = (BTreeMap::new(), BTreeMap::new());
         for path in in_use.keys() {
-            mount_points.insert(std::path::absolute(path)?, fs::mount_point(path)?);
+            let path = std::path::absolute(path)?;
+            inner_paths.extend(fs::path_in_file_system(&path).map(|inner| (path.clone(), inner)));
+            mount_points.insert(path.clone(), fs::mount_point(&path)?);
         }
         let disks = in_use.into_values().chain(absent).collect();
         replace(
             &dir,
             &named,
-            &MountRecord { cluster: watermark.cluster, mount_points, disks, watermark },
+            &MountRecord {
+                cluster: watermark.cluster,
+                mount_points,
+                inner_paths,
+                disks,
+                watermark,
+            },
         )
     };
     // The write is retried every minute, so only the first failure is logged.
@@ -205,7 +276,9 @@ fn look_up(dir: &Path, named: &BTreeSet<PathBuf>) -> BTreeMap<PathBuf, RecordedD
     for (file, record) in records_in(dir) {
         for (path, mount_point) in record.mount_points {
             if named.contains(&path) {
-                let is_mounted = is_mount_point(&mount_point);
+                let inner = record.inner_paths.get(&path);
+                let is_mounted =
+                    is_mount_point(&mount_point) && inner.is_none_or(|it| !is_deeper(&path, it));
                 recorded.insert(
                     path,
                     RecordedDirectory { record: file.clone(), mount_point, is_mounted },
@@ -252,6 +325,14 @@ impl MountRecord {
     }
 }
 
+/// Returns whether a directory lies deeper in its file system than it did. That happens when the
+/// file system below a mount point shows through. Blocking.
+fn is_deeper(dir: &Path, inner_before: &Path) -> bool {
+    let depth = |path: &Path| path.components().count();
+    let depth_now = |(part, missing)| Some(depth(&fs::path_in_file_system(part)?) + missing);
+    dir.ancestors().zip(0_usize..).find_map(depth_now).is_some_and(|now| now > depth(inner_before))
+}
+
 fn is_mount_point(path: &Path) -> bool {
     fs::mount_point(path).is_ok_and(|found| found == path)
 }
@@ -263,8 +344,8 @@ mod tests {
     /// Returns the record of a new store, which says that these directories were on `mount_point`.
     fn record(dirs: &BTreeSet<PathBuf>, mount_point: &Path) -> MountRecord {
         let mount_points = dirs.iter().map(|dir| (dir.clone(), mount_point.to_owned())).collect();
-        let (disks, watermark) = Default::default();
-        MountRecord { cluster: ClusterId::random(), mount_points, disks, watermark }
+        let (inner_paths, disks, watermark) = Default::default();
+        MountRecord { cluster: ClusterId::random(), mount_points, inner_paths, disks, watermark }
     }
 
     #[test]

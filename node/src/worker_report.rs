@@ -39,9 +39,9 @@ async fn obey(nodes: &OtherNodes, standing: Standing) {
         Standing::Contested(address) => nodes.find_rival(&nodes.ask([address]).await),
         Standing::Duplicate(rival) => Some(nodes.explain_rival(&rival)),
         Standing::Removed => Some(format!(
-            "node {} was removed from its cluster, and cannot rejoin. To use this machine again, wipe \
-             its disks and join with a token. To keep the objects on a disk, run `ferrozone disk \
-             adopt DIR` instead of wiping it",
+            "node {} was removed from its cluster, and cannot rejoin. Its disks may have the only \
+             copy of some objects. To use this machine again, run `ferrozone disk adopt DIR` for \
+             each disk, which keeps its objects, and join with a token",
             nodes.own.name
         )),
     };

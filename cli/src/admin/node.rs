@@ -307,14 +307,15 @@ async fn remove(context: &CliContext, node: &str, force: bool) -> anyhow::Result
     }
     let outcome = context.api.call(RemoveNode { id: node.to_owned(), force }).await;
     let (removed, lost) = with_losses(outcome, &losses)?;
-    context.done(&removed, &format!("{}{lost}", removed_text(&removed.node)))
+    context.done(&removed, &format!("{}{lost}", removed_text(&removed.node, !lost.is_empty())))
 }
 
-fn removed_text(node: &NodeInfo) -> String {
+fn removed_text(node: &NodeInfo, has_only_copy: bool) -> String {
     let stops = if node.liveness == LivenessInfo::Live { ", and stops now" } else { "" };
+    let keep = if has_only_copy { " Keep them: they have the only copy of some data." } else { "" };
     format!(
-        "{} is removed{stops}. Its disks still have the cluster's keys: wipe them, or run \
-         `ferrozone cluster rotate-key`.",
+        "{} is removed{stops}. Its disks still have the cluster's keys, which `ferrozone cluster \
+         rotate-key` revokes.{keep}",
         printable(&node.name)
     )
 }
@@ -358,7 +359,7 @@ async fn replace(
     let text = format!(
         "{} has replaced {name}.\n{}",
         printable(&successor.name),
-        removed_text(&removed.node)
+        removed_text(&removed.node, false)
     );
     context.done(&removed, &text)
 }

@@ -123,12 +123,13 @@ impl OtherNodes {
         match *id == self.own.id {
             true => format!(
                 "node {name} is already running at {address}, and this process has a copy of its \
-                 disks, as in a cloned virtual machine. To add this machine, wipe its disks and join \
-                 with a token. To move the node here, stop it at {address} first"
+                 disks, as in a cloned virtual machine. To add this machine, join with empty disks \
+                 and a token. To move the node here, stop it at {address} first"
             ),
             false => format!(
-                "another node named {name} is running at {address}, and has replaced this one. Wipe \
-                 these disks, or keep their objects with `ferrozone disk adopt DIR`"
+                "another node named {name} is running at {address}, and has replaced this one. These \
+                 disks may have the only copy of some objects. To use them in the cluster again, \
+                 run `ferrozone disk adopt DIR`"
             ),
         }
     }

@@ -447,8 +447,8 @@ fn keys_of_single_server(config: &Config) -> anyhow::Result<ClusterIdentity> {
     ensure!(
         !fs::exists(&config.data_dir.join(NODE_NAME)),
         "{dir} belongs to a node of a cluster, but its {NODE_NAME} cannot be used. If its first \
-         start was interrupted, repeat that command. If the file is corrupt and the other nodes \
-         are healthy, empty the directory and join again"
+         start was interrupted, repeat that command. If the file is corrupt, keep the directory, \
+         which may have the only copy of some data, and join again with an empty one"
     );
 
     let data_cluster = cluster_of_data(config);

@@ -32,9 +32,9 @@ pub enum OpenError {
     },
     /// The identity file is damaged.
     #[error(
-        "the identity file of the disk {disk} is damaged: restore it from a backup, or empty the \
-         directory to reformat it (its blocks are then repaired from other replicas, if there are \
-         any)"
+        "the identity file of the disk {disk} is damaged: restore it from a backup, or replace \
+         the disk by an empty one. Keep its files until the store is healthy, because they may be \
+         the only copy"
     )]
     IdentityDamaged {
         /// Name of the disk, usually the path of its directory.

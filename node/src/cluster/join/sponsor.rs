@@ -174,8 +174,8 @@ fn identity_conflict(records: &[NodeInfo], application: &Application) -> Option<
     let own = records.iter().find(|it| it.id == Some(*id));
     if own.is_some_and(|it| it.state == NodeState::Removed) {
         return Some(format!(
-            "node {name} was removed from the cluster, and cannot rejoin. Wipe its disks, or keep \
-             their objects with `ferrozone disk adopt DIR`"
+            "node {name} was removed from the cluster, and cannot rejoin. Join with empty disks, or \
+             keep the objects on these with `ferrozone disk adopt DIR`"
         ));
     }
 

@@ -4,15 +4,19 @@
 //! gateway served them. So a lookup of a denied request queries all gateways. A permission check
 //! can go to any one of them, because all evaluate the same policies.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use admin_api::Reason;
 use futures_util::StreamExt;
+use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use rpc::service::{CallError, GatewayService, call_gateway};
 use tokio::time::timeout;
+use wire::cluster::node::{ListNodes, NodeState};
 use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, GatewayCall, RefusedRequest};
+use wire::host::HostPort;
 use wire::ids::OmGroupId;
 use wire::om::operator::GetOmOverview;
 use wire::status::{Failure, Status};
@@ -36,7 +40,11 @@ pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGatew
     let found: Vec<NamedGateway> = match context.gateways() {
         Some(Gateways::Own(gateway)) => vec![("this server".to_owned(), gateway.clone())],
         Some(Gateways::Remote(connect)) => {
-            let addresses = context.om_of(OmGroupId::FIRST, GetOmOverview {}).await?.gateways;
+            // OM lists a gateway until its session expires.
+            let overview = context.om_of(OmGroupId::FIRST, GetOmOverview {});
+            let (overview, removed) = join(overview, removed_addresses(context)).await;
+            let mut addresses = overview?.gateways;
+            addresses.retain(|address| !removed.contains(address));
             addresses.into_iter().map(|address| (address.to_string(), connect(address))).collect()
         }
         None => Vec::new(),
@@ -45,6 +53,17 @@ pub(crate) async fn gateways(context: &AdminContext) -> ApiResult<Vec<NamedGatew
         return Err(ApiError::Conflict(Reason::RoleAbsent, "no gateway is running".to_owned()));
     }
     Ok(found)
+}
+
+/// Returns the addresses that only removed nodes had. Empty if SCM does not respond in time.
+pub(super) async fn removed_addresses(context: &AdminContext) -> BTreeSet<HostPort> {
+    let listed = timeout(GATEWAY_TIMEOUT, context.scm(ListNodes {})).await;
+    let nodes = listed.ok().and_then(Result::ok).unwrap_or_default();
+    let addresses = |is_removed: bool| {
+        let chosen = nodes.iter().filter(|node| (node.state == NodeState::Removed) == is_removed);
+        BTreeSet::from_iter(chosen.filter_map(|node| node.address.clone()))
+    };
+    &addresses(true) - &addresses(false)
 }
 
 /// Calls all gateways concurrently, and yields the responses in order of arrival.

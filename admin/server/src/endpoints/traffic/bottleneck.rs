@@ -22,6 +22,7 @@ use wire::monitoring::load::{
 use wire::scm::operator::{DatanodeInfo, GetRepair, ListDatanodes};
 
 use crate::context::{AdminContext, CALL_TIMEOUT};
+use crate::endpoints::traffic::access::removed_addresses;
 use crate::endpoints::traffic::activity::{collect, top_callers};
 use crate::error::{ApiError, ApiResult};
 use crate::route::Route;
@@ -71,6 +72,8 @@ async fn get(context: &AdminContext, _: GetBottlenecks) -> ApiResult<Bottlenecks
     )?;
     // Each of several disks reports its workers as if it were a process.
     processes.retain(|process| !process.hardware.drives.is_empty());
+    let removed = removed_addresses(context).await;
+    processes.retain(|process| process.address.as_ref().is_none_or(|it| !removed.contains(it)));
 
     // Each node probes the next nodes in the list, to spread the probes over a large cluster's
     // links.

@@ -9,23 +9,35 @@
 //! 3. Every imported version that the store still lists reads back equal to the original.
 //! 4. If any version is absent, the store's metadata has never been recovered.
 //!
-//! The proof cannot be repeated once deleting has begun. So its result is first written to every
-//! drive, and a later run continues from there unless MinIO has run since. Every run requires a
-//! healthy store that tolerates as many disk failures as MinIO did.
+//! Once deleting has begun, MinIO's files can no longer be compared. So the result is first written
+//! to the drives as a *plan*. A later run relies on it only for parts 2 and 3 as they were then: it
+//! checks that MinIO has not run since, reads all of the store's copies again, and repeats parts 1
+//! and 4. Every run requires a healthy store that tolerates as many disk failures as MinIO did.
+//!
+//! A full drive has no room for the plan. It then gets a hard link of that name, which says only
+//! that a proof was made, and the plan follows as soon as deleting has freed a block.
 
-use std::io::Write;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use admin_api::{ClusterStatus, ErrorResponse, GetStatus, ProblemCode};
 use anyhow::Context;
 use clap::Args;
 use node::files::read_json;
+use s3_client::S3Client;
 use serde_json::json;
+use wire::cluster::group::{GroupInfo, MemberRole, ProtectionState};
 
 use super::delete::{Deletion, unless_absent};
-use super::drive::{Drive, Phase, Record, arguments, blocking, cleanup_file, on_each, store_on};
+use super::drive::{
+    Drive, Phase, RECORD_NAME, Record, arguments, blocking, cleanup_file, on_each, store_on,
+};
 use super::start::digest_of;
 use crate::api::CliContext;
 use crate::connection::{ConnectionArgs, Server};
@@ -48,9 +60,22 @@ const HARMLESS: [ProblemCode; 9] = [
     ProblemCode::AlertsFailing,
 ];
 
-const NEVER_IMPORTED: &str = "MinIO's files have the only copy. When you no longer need it, stop \
-                              the server, and delete the buckets' directories and .minio.sys \
-                              yourself";
+/// Problems that show a full disk.
+const FULL: [ProblemCode; 3] =
+    [ProblemCode::DiskNearlyFull, ProblemCode::StoreFull, ProblemCode::VoterFull];
+/// Problems that a full disk causes, and that end only when space is freed.
+const FROM_FULL: [ProblemCode; 5] = [
+    ProblemCode::VoterFull,
+    ProblemCode::TooFewDatanodes,
+    ProblemCode::StateUnprotected,
+    ProblemCode::BackupFailing,
+    ProblemCode::BackupOverdue,
+];
+
+/// How often the plan is written again while a drive is full.
+const PLAN_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+const NEVER_IMPORTED: &str = "MinIO's files have the only copy, so keep them";
 
 const HELP: &str = "\
 Examples:
@@ -102,33 +127,37 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
     };
     let (record, drives) = examine(&paths, &store, context)?;
 
-    let mut unfinished = None;
-    for path in &paths {
-        unfinished = unfinished.or(read_json::<Deletion>(&cleanup_file(path))?);
-    }
-    if unfinished.is_none() && drives.iter().all(|drive| drive.stamp.is_none()) {
+    let is_resumed = drives.iter().any(|drive| drive.is_in_cleanup);
+    if !is_resumed && drives.iter().all(|drive| drive.stamp.is_none()) {
         return context.done(&json!({ "deleted": false }), "MinIO's files are already deleted.");
     }
     let status = context.api.call(GetStatus {}).await?;
+    require_health(&status)?;
+
+    let s3 = server.s3_client()?;
+    let (source, unfinished, verification) = if is_resumed {
+        note("an earlier cleanup was interrupted; reading all objects again");
+        let deletion = read_plan(&paths, &s3).await?;
+        let mut found = Box::pin(ImportVerification::of_copies(&s3, &deletion.buckets)).await?;
+        found.absent = deletion.verified.unwrap_or_default().saturating_sub(found.verified);
+        (None, Some(deletion), found)
+    } else {
+        note("comparing the store with MinIO's files, which reads all objects");
+        let source = open_unchanged(&record, &paths).await?;
+        let found = Box::pin(verify_minio_import(&source, &s3)).await?;
+        (Some(source), None, found)
+    };
+    require_intact(&verification)?;
+    let is_counted = unfinished.as_ref().is_none_or(|deletion| deletion.verified.is_some());
+    require_no_loss(&status, is_counted.then_some(verification.absent))?;
     require_redundancy(&status, &record, &paths)?;
 
-    // Nothing is left to compare once deleting has begun.
-    let (source, verification) = match unfinished {
-        Some(_) => (None, None),
-        None => {
-            note("comparing the store with MinIO's files, which reads all objects");
-            let source = open_unchanged(&record, &paths).await?;
-            let verification = read_back(&source, server).await?;
-            require_no_loss(&status, &verification)?;
-            (Some(source), Some(verification))
-        }
-    };
-    let summary = summary(verification.as_ref(), &record);
+    let summary = summary(&verification, is_resumed, &record);
     let has_plain_files = source.as_ref().is_some_and(|it| it.store().has_plain_files());
     if args.dry_run {
         let verdict = if has_plain_files { PLAIN_FILES } else { "MinIO's files can be deleted" };
         let text = format!("{summary}\n{verdict}. Nothing was changed.");
-        return context.done(&result(false, verification.as_ref(), &record, &[]), &text);
+        return context.done(&result(false, &verification, &record, &[]), &text);
     }
     if has_plain_files {
         return Err(refusal(format!("{summary} {PLAIN_FILES}")));
@@ -146,7 +175,8 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
         Some(deletion) => deletion,
         None => {
             let buckets = open_unchanged(&record, &paths).await?.store().buckets()?;
-            Deletion { buckets: buckets.into_iter().map(|bucket| bucket.name).collect() }
+            let buckets = buckets.into_iter().map(|bucket| bucket.name).collect();
+            Deletion { buckets, verified: Some(verification.verified) }
         }
     };
     require_redundancy(&context.api.call(GetStatus {}).await?, &record, &paths)?;
@@ -161,19 +191,17 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
         let kept = printable(&arguments(&kept));
         text += &format!(" These directories remain, because they hold other files: {kept}");
     }
-    context.done(&result(true, verification.as_ref(), &record, &kept), &text)
+    context.done(&result(true, &verification, &record, &kept), &text)
 }
 
 /// Says what was verified, and what exists only in MinIO's files.
-fn summary(verification: Option<&ImportVerification>, record: &Record) -> String {
-    let mut text = match verification {
-        Some(ImportVerification { verified, verified_bytes, absent, .. }) => format!(
-            "Read back {} ({}). Clients have replaced or deleted {absent} since the import.",
-            count(*verified, "version"),
-            size(*verified_bytes)
-        ),
-        None => "An interrupted cleanup has already read back the imported objects.".to_owned(),
-    };
+fn summary(verification: &ImportVerification, is_resumed: bool, record: &Record) -> String {
+    let ImportVerification { verified, verified_bytes, absent, .. } = verification;
+    let mut text =
+        format!("Read back {} ({}).", count(*verified, "version"), size(*verified_bytes));
+    if !is_resumed {
+        text += &format!(" Clients have replaced or deleted {absent} since the import.");
+    }
     if record.other_differences > 0 {
         text += &format!(
             " Warning: the import left users, policies, settings or locks behind, and MinIO's \
@@ -187,7 +215,7 @@ fn summary(verification: Option<&ImportVerification>, record: &Record) -> String
 
 fn result(
     is_deleted: bool,
-    verification: Option<&ImportVerification>,
+    verification: &ImportVerification,
     record: &Record,
     kept: &[PathBuf],
 ) -> serde_json::Value {
@@ -243,51 +271,91 @@ fn examine(
     Err(refusal(why))
 }
 
-/// Fails if the store is degraded, or loses data after fewer disk failures than MinIO would.
+/// Fails if the store is degraded. Returns the number of disk failures that lose no data.
+fn require_health(status: &ClusterStatus) -> anyhow::Result<u64> {
+    let degraded = |what: &str| {
+        refusal(format!("the store is degraded. {}. See: ferrozone status", printable(what)))
+    };
+    let problems = || status.problems.iter().flat_map(|problem| problem.with_consequences());
+    let has_state = |state| status.raft_groups().any(|group| group.protection.state == state);
+    let is_full =
+        problems().any(|it| FULL.contains(&it.code)) || has_state(ProtectionState::NoSpace);
+    let is_only_full = is_full && !has_state(ProtectionState::Damaged);
+    let is_harmless =
+        |code| HARMLESS.contains(&code) || (is_only_full && FROM_FULL.contains(&code));
+    if let Some(problem) = problems().find(|problem| !is_harmless(problem.code)) {
+        return Err(degraded(&problem.what));
+    }
+    let tolerance =
+        status.tolerance.as_ref().ok_or_else(|| degraded("Its redundancy is unknown"))?;
+    match tolerance.is_reduced {
+        true => losses_survived_when_full(status).ok_or_else(|| degraded(&tolerance.sentence)),
+        false => Ok(tolerance.disks_without_loss.into()),
+    }
+}
+
+/// Returns the number of disk failures that lose no data, if full disks are the only reason why
+/// redundancy is reduced. A voter on such a disk counts for no quorum, but has all its data.
+fn losses_survived_when_full(status: &ClusterStatus) -> Option<u64> {
+    let voters = |group: &GroupInfo| {
+        Vec::from_iter(group.members.iter().filter(|it| it.role == MemberRole::Voter).cloned())
+    };
+    let groups = Vec::from_iter(status.raft_groups().map(voters));
+    let repair = status.repair.as_ref()?;
+    let is_intact = groups.iter().flatten().all(|it| it.is_active == Some(true) && !it.is_behind)
+        && repair.missing + repair.under_replicated + repair.unhealthy == 0
+        && repair.redundancy.unconfirmed + repair.redundancy.below_two == 0
+        && !repair.redundancy.is_scan_incomplete;
+    if !is_intact || !groups.iter().flatten().any(|voter| voter.is_full) {
+        return None;
+    }
+
+    let problems = status.problems.iter().flat_map(|problem| problem.with_consequences());
+    let is_shared = problems.map(|it| it.code).any(|code| code == ProblemCode::SharedDevice);
+    let of_metadata = groups.iter().map(|voters| voters.len().saturating_sub(1) as u64);
+    let stored = status.coding.as_ref()?.stored.iter().filter(|it| it.replication.width() > 1);
+    let of_data = stored.map(|it| u64::from(it.data_disk_losses));
+    of_metadata.chain(of_data).chain(is_shared.then_some(0)).min()
+}
+
+/// Fails if the store is degraded, or loses data after fewer disk failures than MinIO would. Call
+/// it only after reading back, because its advice relies on that.
 fn require_redundancy(
     status: &ClusterStatus,
     record: &Record,
     drives: &[PathBuf],
 ) -> anyhow::Result<()> {
-    let degraded = |what: &str| {
-        refusal(format!("the store is degraded. {}. See: ferrozone status", printable(what)))
-    };
-    let mut problems = status.problems.iter().flat_map(|problem| problem.with_consequences());
-    if let Some(problem) = problems.find(|problem| !HARMLESS.contains(&problem.code)) {
-        return Err(degraded(&problem.what));
-    }
-    let tolerance =
-        status.tolerance.as_ref().ok_or_else(|| degraded("Its redundancy is unknown"))?;
-    if tolerance.is_reduced {
-        return Err(degraded(&tolerance.sentence));
-    }
+    let ours = require_health(status)?;
 
     // Parity is no protection if all drives are directories on one device.
     let devices = drives.iter().map(|drive| Ok(drive.metadata()?.dev()));
-    let devices = devices.collect::<anyhow::Result<std::collections::BTreeSet<_>>>()?;
+    let devices = devices.collect::<anyhow::Result<BTreeSet<_>>>()?;
     let theirs = if devices.len() > 1 { record.parity as u64 } else { 0 };
-    if u64::from(tolerance.disks_without_loss) < theirs {
+    if ours < theirs {
         return Err(refusal(format!(
-            "MinIO tolerated {} without data loss, but this store tolerates only {}. If you accept \
-             that, stop the server, and delete the buckets' directories and .minio.sys yourself",
+            "MinIO tolerated {} without data loss, but this store tolerates only {ours}. All its \
+             copies are intact. If you accept the lower redundancy, stop the server, and delete the \
+             buckets' directories and .minio.sys yourself",
             count(theirs, "disk failure"),
-            tolerance.disks_without_loss
         )));
     }
     Ok(())
 }
 
-/// Fails if the absent versions may have been lost in a recovery, instead of deleted by clients.
-fn require_no_loss(status: &ClusterStatus, found: &ImportVerification) -> anyhow::Result<()> {
+/// Fails if imported versions may have been lost in a recovery, instead of deleted by clients.
+/// `absent` is `None` if their number is unknown.
+fn require_no_loss(status: &ClusterStatus, absent: Option<u64>) -> anyhow::Result<()> {
     let is_recovered = status.raft_groups().any(|group| group.recovery.era_floor > 0);
-    if is_recovered && found.absent > 0 {
-        return Err(refusal(format!(
-            "the store lacks {}, and its metadata has been recovered. If the recovery lost them, \
-             {NEVER_IMPORTED}",
-            count(found.absent, "imported version")
-        )));
-    }
-    Ok(())
+    let lack = match absent {
+        Some(0) => return Ok(()),
+        _ if !is_recovered => return Ok(()),
+        Some(absent) => format!("lacks {}", count(absent, "imported version")),
+        None => "may lack imported versions".to_owned(),
+    };
+    Err(refusal(format!(
+        "the store {lack}, and its metadata has been recovered. If the recovery lost them, \
+         {NEVER_IMPORTED}"
+    )))
 }
 
 /// Opens MinIO's files. Fails unless its data is still what was imported.
@@ -308,33 +376,65 @@ async fn open_unchanged(record: &Record, paths: &[PathBuf]) -> anyhow::Result<Mi
     Ok(source)
 }
 
-async fn read_back(
-    source: &MinioDirectories,
-    server: &Server,
-) -> anyhow::Result<ImportVerification> {
-    let found = Box::pin(verify_minio_import(source, &server.s3_client()?)).await?;
+fn require_intact(found: &ImportVerification) -> anyhow::Result<()> {
     if found.different > 0 {
         found.differences.iter().for_each(|it| note(&it.to_string()));
         let objects = count(found.different, "object");
         return Err(refusal(format!("{objects} could not be read back, or differed from MinIO's")));
     }
-    Ok(found)
+    Ok(())
+}
+
+/// Returns the plan of an interrupted cleanup. If no drive had room for it, only the directories
+/// that are still buckets of the store are known to have been imported.
+async fn read_plan(drives: &[PathBuf], s3: &S3Client) -> anyhow::Result<Deletion> {
+    let read = |drive: &PathBuf| read_json::<Deletion>(&cleanup_file(drive)).ok().flatten();
+    if let Some(deletion) = drives.iter().find_map(read) {
+        return Ok(deletion);
+    }
+
+    let mut names = BTreeSet::new();
+    for drive in drives {
+        let entries = minio_format::top_level_entries(drive)?;
+        names.extend(entries.iter().filter_map(|it| Some(it.file_name()?.to_str()?.to_owned())));
+    }
+    let buckets = s3.list_buckets().await?.into_iter().map(|bucket| bucket.name);
+    Ok(Deletion { buckets: buckets.filter(|name| names.contains(name)).collect(), verified: None })
 }
 
 /// Deletes on all drives concurrently. Returns the directories that remain.
 async fn delete(deletion: &Deletion, drives: &[PathBuf]) -> anyhow::Result<Vec<PathBuf>> {
     // Each level of a deep key needs an open directory.
     platform::open_files::raise_limit();
+
+    let mut full = Vec::new();
     for drive in drives {
-        let written = write_plan(deletion, drive);
-        written.with_context(|| format!("write {}", cleanup_file(drive).display()))?;
+        match write_plan(deletion, drive) {
+            Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+                // Even this can fail. An interruption then leaves files that look changed, which
+                // no later run deletes.
+                let _ = link_record(drive);
+                full.push(drive);
+            }
+            other => other.with_context(|| format!("write {}", cleanup_file(drive).display()))?,
+        }
     }
+    let write_late = async {
+        while !full.is_empty() {
+            tokio::time::sleep(PLAN_RETRY_INTERVAL).await;
+            full.retain(|drive| write_plan(deletion, drive).is_err());
+        }
+        std::future::pending::<Infallible>().await
+    };
 
     let delete = |drive: &PathBuf| {
         let (deletion, drive) = (deletion.clone(), drive.clone());
         blocking(move || deletion.run(&drive))
     };
-    let outcomes = futures_util::future::join_all(drives.iter().map(delete)).await;
+    let outcomes = tokio::select! {
+        outcomes = futures_util::future::join_all(drives.iter().map(delete)) => outcomes,
+        never = write_late => match never {},
+    };
     outcomes.into_iter().collect::<anyhow::Result<()>>()?;
 
     let mut kept = Vec::new();
@@ -347,7 +447,7 @@ async fn delete(deletion: &Deletion, drives: &[PathBuf]) -> anyhow::Result<Vec<P
 
 /// Durably writes `minio-cleanup.json`. It belongs to the store's owner even if root writes it.
 /// Root does not switch to that user, who may not be allowed to delete MinIO's files.
-fn write_plan(deletion: &Deletion, drive: &Path) -> anyhow::Result<()> {
+fn write_plan(deletion: &Deletion, drive: &Path) -> io::Result<()> {
     let store = store_on(drive);
     let mut file = tempfile::NamedTempFile::new_in(&store)?;
     if is_root() {
@@ -357,5 +457,11 @@ fn write_plan(deletion: &Deletion, drive: &Path) -> anyhow::Result<()> {
     file.write_all(&serde_json::to_vec_pretty(deletion)?)?;
     file.as_file().sync_all()?;
     file.persist(cleanup_file(drive))?;
-    Ok(platform::fs::current().sync_dir(&store)?)
+    platform::fs::current().sync_dir(&store)
+}
+
+/// Creates `minio-cleanup.json` without allocating an inode or a block.
+fn link_record(drive: &Path) -> io::Result<()> {
+    std::fs::hard_link(store_on(drive).join(RECORD_NAME), cleanup_file(drive))?;
+    platform::fs::current().sync_dir(&store_on(drive))
 }

@@ -31,6 +31,9 @@ const DEPTH_MAX: usize = 520;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Deletion {
     pub(super) buckets: Vec<String>,
+    /// How many imported versions the store had then, if that is known.
+    #[serde(default)]
+    pub(super) verified: Option<u64>,
 }
 
 impl Deletion {

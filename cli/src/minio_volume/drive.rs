@@ -35,7 +35,7 @@ use crate::show::quoted;
 
 /// The directory by which a MinIO drive is recognized.
 pub(super) const MINIO_SYSTEM: &str = ".minio.sys";
-const RECORD_NAME: &str = "minio-import.json";
+pub(super) const RECORD_NAME: &str = "minio-import.json";
 const CLEANUP_NAME: &str = "minio-cleanup.json";
 /// How long a drive may take to respond. A hard disk needs up to ten seconds to spin up.
 const DRIVE_TIMEOUT: Duration = Duration::from_secs(15);

@@ -18,7 +18,7 @@ use std::collections::{HashMap, HashSet};
 use anyhow::{Context, bail, ensure};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::{HeaderMap, StatusCode};
-use mirror::listing::{HistoryPairs, KeyHistory, id_of, time_of};
+use mirror::listing::{Histories, HistoryPairs, KeyHistory, id_of, time_of};
 use mirror::origin::{SOURCE_ID, SourceBucket, TargetVersion};
 use mirror::source::Source;
 use s3_client::{S3Client, VersionEntry};
@@ -64,6 +64,93 @@ pub(crate) async fn verify_minio_import(
     Ok(result.take())
 }
 
+impl ImportVerification {
+    /// Reads every version in these buckets, for when the originals are partly deleted. The server
+    /// fails a read whose checksums differ, so a copy that was compared once is still equal if it
+    /// can be read. `verified` counts the versions that record an origin, and `absent` stays 0.
+    ///
+    /// # Errors
+    /// If the target is unreachable.
+    pub(crate) async fn of_copies(target: &S3Client, buckets: &[String]) -> anyhow::Result<Self> {
+        let result = RefCell::<Self>::default();
+        for bucket in buckets {
+            let read_key = async |history: KeyHistory| {
+                for entry in history.versions.iter().filter(|entry| !entry.is_delete_marker) {
+                    let outcome = read_copy(target, bucket, entry).await;
+                    let mut result = result.borrow_mut();
+                    if matches!(outcome, Ok(true)) {
+                        result.verified += 1;
+                        result.verified_bytes += entry.size_bytes;
+                    }
+                    result.record(bucket, &history.name, outcome.map(drop))?;
+                }
+                anyhow::Ok(())
+            };
+            let read_bucket = async {
+                let keys = stored_keys(target, bucket).await?;
+                keys.try_for_each_concurrent(CONCURRENT_KEYS_MAX, &read_key).await
+            };
+            let outcome = read_bucket.await;
+            result.borrow_mut().record(bucket, "", outcome)?;
+        }
+        Ok(result.take())
+    }
+
+    /// Counts a failed comparison as a difference, unless all further ones would fail too.
+    fn record(
+        &mut self,
+        bucket: &str,
+        key: &str,
+        outcome: anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let error = match outcome {
+            Err(error) if !is_fatal(&error) => error,
+            outcome => return outcome,
+        };
+
+        self.different += 1;
+        if self.differences.len() < ENTRIES_MAX {
+            self.differences.push(Difference {
+                bucket: Some(bucket.to_owned()),
+                source: S3Address::new(bucket, key).to_string(),
+                target: None,
+                reason: format!("{error:#}"),
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Lists a bucket of the target. One that clients have deleted has no keys.
+async fn stored_keys<'a>(target: &'a S3Client, bucket: &'a str) -> anyhow::Result<Histories<'a>> {
+    match target.head_bucket(bucket).await {
+        Err(error) if error.is_not_found() => Ok(stream::empty().boxed()),
+        found => Ok(found.map(|()| target.histories(mirror::Location { bucket, key: "" }, true))?),
+    }
+}
+
+/// Returns the headers of a version, or `None` if a client has written it with SSE-C.
+async fn headers_of(
+    target: &S3Client,
+    bucket: &str,
+    entry: &VersionEntry,
+) -> anyhow::Result<Option<HeaderMap>> {
+    match target.head_version(bucket, entry).await {
+        Ok(head) => Ok(Some(head.headers)),
+        Err(error) if error.s3().is_some_and(|it| it.status == StatusCode::BAD_REQUEST) => Ok(None),
+        Err(error) => Err(error).context("read back its headers"),
+    }
+}
+
+/// Reads a version to its end. Returns whether it records an origin. Not every copy does, so the
+/// others are read too.
+async fn read_copy(target: &S3Client, bucket: &str, entry: &VersionEntry) -> anyhow::Result<bool> {
+    let Some(headers) = headers_of(target, bucket, entry).await? else { return Ok(false) };
+    let content = content_digest(target, bucket, entry).await;
+    content.with_context(|| format!("read back version {}", id_of(entry)))?;
+    Ok(headers.contains_key(SOURCE_ID))
+}
+
 struct BucketCheck<'a> {
     source: &'a MinioDirectories,
     target: &'a S3Client,
@@ -73,32 +160,13 @@ struct BucketCheck<'a> {
 }
 
 impl BucketCheck<'_> {
-    /// Counts a failed comparison as a difference, unless all further ones would fail too.
     fn record(&self, key: &str, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
-        let error = match outcome {
-            Err(error) if !is_fatal(&error) => error,
-            outcome => return outcome,
-        };
-
-        let mut result = self.result.borrow_mut();
-        result.different += 1;
-        if result.differences.len() < ENTRIES_MAX {
-            result.differences.push(Difference {
-                bucket: Some(self.bucket.to_owned()),
-                source: S3Address::new(self.bucket, key).to_string(),
-                target: None,
-                reason: format!("{error:#}"),
-            });
-        }
-        Ok(())
+        self.result.borrow_mut().record(self.bucket, key, outcome)
     }
 
     async fn compare_bucket(&self) -> anyhow::Result<()> {
         let location = mirror::Location { bucket: self.bucket, key: "" };
-        let stored = match self.target.head_bucket(self.bucket).await {
-            Err(error) if error.is_not_found() => stream::empty().boxed(),
-            found => found.map(|()| self.target.histories(location, true))?,
-        };
+        let stored = stored_keys(self.target, self.bucket).await?;
 
         let pairs = HistoryPairs::new(self.source.histories(location, true), stored);
         let pairs = stream::try_unfold(pairs, async |mut pairs| {
@@ -154,14 +222,7 @@ impl BucketCheck<'_> {
         entry: &VersionEntry,
         originals: &HashMap<&str, &'v VersionEntry>,
     ) -> anyhow::Result<Option<&'v VersionEntry>> {
-        let headers = match self.target.head_version(self.bucket, entry).await {
-            Ok(head) => head.headers,
-            // A client has written it with SSE-C.
-            Err(error) if error.s3().is_some_and(|it| it.status == StatusCode::BAD_REQUEST) => {
-                HeaderMap::new()
-            }
-            Err(error) => return Err(error).context("read back its headers"),
-        };
+        let headers = headers_of(self.target, self.bucket, entry).await?.unwrap_or_default();
         let copy = TargetVersion::new(entry.clone(), headers, &self.origin, &entry.key);
         if let Some(id) = copy.header(SOURCE_ID) {
             return Ok(originals.get(id).copied());

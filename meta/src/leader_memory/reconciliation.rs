@@ -31,6 +31,8 @@ pub(crate) struct PassState {
     pub(crate) gone: BTreeSet<ContainerId>,
     /// The containers of the next partial pass.
     pub(crate) requested: BTreeSet<ContainerId>,
+    /// Containers whose orphan candidates could not be evaluated. They are requested again later.
+    pub(crate) deferred: BTreeSet<ContainerId>,
     pub(crate) encryption: EncryptionFindings,
 }
 

@@ -47,8 +47,9 @@
 //! `encryption_audit`).
 //!
 //! A *partial* pass covers only some containers: those that were still writable on a disk that may
-//! have been rolled back, or those in which SCM suspects missed deletions. Its position is not
-//! saved, and it does not postpone the next full pass.
+//! have been rolled back, those in which SCM suspects missed deletions, and those whose candidates
+//! could not be evaluated a minute ago. Its position is not saved, and it does not postpone the
+//! next full pass.
 //!
 //! If OM lists blocks of a container that SCM does not know, those blocks are lost. SCM's leader
 //! records that only in memory, so OM resends the list every minute, in case SCM has failed over.
@@ -128,10 +129,17 @@ fn steady_ms() -> u64 {
 /// false if the check must be repeated because datanodes have yet to register.
 async fn check_open(om: &Om, memory: &LeaderMemory) -> Result<bool, Failure> {
     let group = om.config().group;
-    let (after, state) = (ContainerId(group.id(0)), Some(ContainerState::Open));
-    let request = ListContainers { after, max: PAGE_MAX, state, datanode: None, health: None };
-    let mut open = memory.call(request).await?;
-    open.retain(|details| details.container.group() == group);
+    let (mut after, state) = (ContainerId(group.id(0)), Some(ContainerState::Open));
+    let mut open = Vec::new();
+    loop {
+        let request = ListContainers { after, max: PAGE_MAX, state, datanode: None, health: None };
+        let mut page = memory.call(request).await?;
+        page.retain(|details| details.container.group() == group);
+        let next = page.get(PAGE_MAX as usize - 1).map(|details| details.container);
+        open.append(&mut page);
+        let Some(next) = next else { break };
+        after = next;
+    }
 
     let view = om.applied_view()?;
     for details in &open {
@@ -229,6 +237,9 @@ impl Worker for Reconciliation {
         let memory = &*self.memory;
         if steady_ms() >= self.gone_due_ms {
             repeat_gone(om, memory).await?;
+            let mut state = memory.reconciliation.state.lock();
+            let deferred = std::mem::take(&mut state.deferred);
+            state.requested.extend(deferred);
             self.gone_due_ms = steady_ms() + GONE_INTERVAL_MS;
         }
         if self.pass.is_none() && !self.has_checked_open {
@@ -363,7 +374,12 @@ async fn evaluate_candidates(
             .and_then(|orphans| Ok((orphans, orphan_hold(&view, memory)?)));
         drop(view);
         let (orphans, hold) = match looked {
-            Ok(looked) => looked,
+            Ok((Some(orphans), hold)) => (orphans, hold),
+            Ok((None, _)) => {
+                memory.reconciliation.state.lock().deferred.insert(container);
+                found.held += count;
+                continue;
+            }
             Err(error @ StoreError::Corrupt { .. }) => {
                 // This records the damaged row, which stops all further freeing of orphans.
                 om.fault(&error);

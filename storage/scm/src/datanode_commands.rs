@@ -25,6 +25,8 @@
 //! * A drop command removes all generations up to the specified one from the datanode, so it is
 //!   never sent if that would remove a replica that must be kept.
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use store::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
@@ -328,7 +330,8 @@ impl<R: Rows> HeartbeatCommandBuilder<'_, R> {
         let (fleet, datanode) = (self.cluster.fleet, self.datanode);
         let Some(node) = fleet.node(datanode) else { return Ok(()) };
 
-        for replica_id in node.unchecked_replicas() {
+        let seed = SplitMix64::seed_from_u64(self.cluster.now_ns).next_u64();
+        for replica_id in node.unchecked_replicas(seed) {
             let (id, generation) = replica_id;
             let Some(row) = container(self.rows, id)? else {
                 // A later leader may have opened a container that this view does not know. So

@@ -34,30 +34,34 @@ use crate::state::cluster::schema::{
 use crate::state::{RowsExt, StateError, Txn, end_of};
 
 /// Maximum number of leases, of loans and of rows of work that a command reads. If there are more,
-/// it frees nothing.
-const ROWS_SEEN_MAX: usize = 10_000;
+/// it frees nothing, and `workers::reconciliation` tries again later.
+pub(crate) const ROWS_SEEN_MAX: usize = 10_000;
 
 /// Returns how many orphans were freed since the cluster was created.
 pub(crate) fn freed_count(rows: &impl Rows) -> Result<u64, StoreError> {
     Ok(rows.row(META, META_ORPHANS_FREED)?.unwrap_or(0))
 }
 
-/// Returns the candidates that no row accounts for. Fails if a row that might cover one is corrupt.
-pub(crate) fn orphans(rows: &impl Rows, command: &FreeOrphans) -> Result<Vec<LocalId>, StoreError> {
+/// Returns the candidates that no row accounts for, or `None` if that cannot be decided now. Fails
+/// if a row that might cover one is corrupt.
+pub(crate) fn orphans(
+    rows: &impl Rows,
+    command: &FreeOrphans,
+) -> Result<Option<Vec<LocalId>>, StoreError> {
     let container = command.container;
 
     // A retired container is deleted with all its blocks.
     if lease::is_retired(rows, container)? {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
 
     // If SCM has granted a lease that OM has not logged yet, any candidate could be in its range.
     for lease in &command.leases {
         if !rows.contains(LEASE, &lease.to_be_bytes())? {
-            return Ok(Vec::new());
+            return Ok(None);
         }
     }
-    let Some(covered) = covered_ids(rows, container)? else { return Ok(Vec::new()) };
+    let Some(covered) = covered_ids(rows, container)? else { return Ok(None) };
 
     let candidates: BTreeSet<_> = command.blocks.iter().take(ORPHAN_CANDIDATES_MAX).collect();
     let mut orphans = Vec::new();
@@ -67,7 +71,7 @@ pub(crate) fn orphans(rows: &impl Rows, command: &FreeOrphans) -> Result<Vec<Loc
             orphans.push(local);
         }
     }
-    Ok(orphans)
+    Ok(Some(orphans))
 }
 
 /// Returns the ids of a container that are yet to be lent, are in a loan, or are queued to be
@@ -123,7 +127,7 @@ impl Apply for FreeOrphans {
         if deletion_guard::of_orphans(txn)?.is_some() {
             return Ok(0);
         }
-        let orphans = orphans(txn, &self)?;
+        let orphans = orphans(txn, &self)?.unwrap_or_default();
         if orphans.is_empty() {
             return Ok(0);
         }

@@ -11,8 +11,9 @@ use crate::state::blocks::lease::{DropLeases, RetireContainer};
 use crate::state::blocks::loan::{ExpireLoans, TakeLoan};
 use crate::state::blocks::orphan::{self, FreeOrphans};
 use crate::state::blocks::schema::{BLOCK, LOAN};
+use crate::state::cluster::schema::{WORK, WORK_NOW, Work, WorkRow, work_row_key};
 use crate::state::cluster::session::EndSession;
-use crate::state::encoding::pair;
+use crate::state::encoding::{encode, pair};
 use crate::state::recovery::restored::NoteSalvage;
 use crate::state::{OmState, Reply};
 
@@ -71,6 +72,21 @@ fn queued_work_and_a_lease_that_is_not_logged_yet_cover_their_ids() {
     assert_eq!(core.apply(candidates(&[11, 12])), Reply::Worked(0));
     core.work_off(false);
     assert_eq!(core.hand_over(), 2);
+}
+
+#[test]
+fn a_long_work_queue_defers_the_decision() {
+    let (mut core, _) = with_loan();
+    let decide = |core: &TestState| orphan::orphans(&core.view(), &candidates(&[5])).unwrap();
+    assert_eq!(decide(&core), Some(vec![LocalId(5)]));
+
+    let row = encode(&WorkRow { queued_ms: 1, work: Work::Session { session: SessionId(9) } });
+    core.store.write(|batch| {
+        for index in 0..orphan::ROWS_SEEN_MAX as u64 {
+            batch.put(WORK, &work_row_key(WORK_NOW, index, 0), &row).unwrap();
+        }
+    });
+    assert_eq!(decide(&core), None);
 }
 
 #[test]

@@ -484,9 +484,13 @@ impl RegisteredDatanode {
         after.iter().chain(before)
     }
 
-    /// Returns the first reported replicas that may not belong to their container.
-    pub(crate) fn unchecked_replicas(&self) -> impl Iterator<Item = StoredReplicaId> {
-        self.unchecked_replicas.iter().copied().take(UNCHECKED_REPLICAS_MAX)
+    /// Returns some reported replicas that may not belong to their container. If there are too
+    /// many, it starts at a random one, so that those that stay unchecked do not hide the others.
+    pub(crate) fn unchecked_replicas(&self, seed: u64) -> impl Iterator<Item = StoredReplicaId> {
+        let count = self.unchecked_replicas.len();
+        let first = if count > UNCHECKED_REPLICAS_MAX { (seed % count as u64) as usize } else { 0 };
+        let from_first = self.unchecked_replicas.iter().copied().cycle().skip(first);
+        from_first.take(count.min(UNCHECKED_REPLICAS_MAX))
     }
 
     pub(crate) fn record_checked(&mut self, replica_id: StoredReplicaId) {

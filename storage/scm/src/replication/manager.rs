@@ -169,7 +169,7 @@ impl ReplicationManager {
         seed: u64,
     ) -> Result<Vec<Command>, StoreError> {
         let (kind, mut commands) = (TaskKind::Convert, Vec::new());
-        let next = self.next(&(kind..=kind), CONVERSION_VISITS_MAX);
+        let next = self.queue.window(&(kind..=kind), CONVERSION_VISITS_MAX);
         let Some(goal) = CodingGoal::of(cluster).filter(|_| !next.is_empty()) else {
             return Ok(commands);
         };
@@ -210,6 +210,11 @@ impl ReplicationManager {
             let free = row.valid().filter_map(free);
             (free.clone().min(), free.sum::<u64>())
         });
+
+        // The first ones may all be too large for the free space, so the others take turns.
+        if let Some(others) = found.get_mut(COMMANDS_MAX / 2..) {
+            others.rotate_left(seed.checked_rem(others.len() as u64).unwrap_or(0) as usize);
+        }
 
         let mut random = SplitMix64::seed_from_u64(seed);
         for (id, row) in found.into_iter().take(COMMANDS_MAX) {

@@ -47,6 +47,7 @@ use platform::worker::{Progress, Spec, Worker};
 use rpc::service::CallError;
 use store::{ReadView, StoreError};
 use wire::clock::{self, UnixMs};
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster::worker::LIFECYCLE_WORKER;
 use wire::ids::BucketId;
 use wire::names::{BucketName, S3_VOLUME};
@@ -314,6 +315,11 @@ async fn process_page(
     });
     for (table, row_key) in damaged {
         om.count_damaged(memory, table, &[row_key]);
+    }
+
+    let is_upgraded = om.group().status().level >= FeatureLevel::V0_6;
+    if !is_upgraded && found.iter().any(|action| !action.below_markers.is_empty()) {
+        return Err(Failure::new(Status::Retry, "the store has not been upgraded yet"));
     }
 
     let done = run_actions(om, memory, info, found).await?;

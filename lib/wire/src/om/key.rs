@@ -8,7 +8,7 @@ use super::{
     ReplicationStatus, Retention, UserId, VersionName, WriteContext, is_provenance_metadata,
 };
 use crate::clock::UnixMs;
-use crate::ids::{BucketId, VersionId, WriteId};
+use crate::ids::{BucketId, VersionId, VersionOrder, WriteId};
 use crate::names::KeyName;
 use crate::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use crate::object::storage_class::StorageClass;
@@ -245,6 +245,10 @@ pub enum WriteCondition {
         judged: ObservedVersion,
         /// The minimum number of newer noncurrent versions.
         newer: u32,
+        /// The positions of those that lie below more delete markers than `apply` reads, newest
+        /// first.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        below_markers: Vec<VersionOrder>,
     },
     /// `If-None-Match` with a list of ETags.
     IfNoneMatch {

@@ -48,9 +48,9 @@ use crate::state::objects::condition;
 use crate::state::objects::listing::unescaped;
 use crate::state::objects::schema::{
     KEY, KeyRow, LifecycleRow, SearchPlace, UPLOAD, UPLOAD_ORDER, UploadRow, VERSION, VersionRow,
-    VersionsAbove, upload_row_key,
+    VersionsAbove, upload_row_key, version_order_of,
 };
-use crate::state::objects::version::{self, VersionLocation};
+use crate::state::objects::version::{self, MARKERS_SKIPPED_MAX, VersionLocation};
 use crate::state::{Bucket, RowsExt, StateError, Txn, after, end_of};
 
 /// The tables in the order in which they are read.
@@ -73,16 +73,20 @@ pub(crate) struct LifecycleAction {
     pub(crate) due: RuleDue,
     /// The storage class to which the rule moves it. None if the rule removes it.
     pub(crate) class: Option<StorageClass>,
+    /// See [`WriteCondition::IfNoncurrent`].
+    pub(crate) below_markers: Vec<VersionOrder>,
 }
 
 impl LifecycleAction {
     /// Returns the precondition for the command that performs this action.
-    pub(crate) const fn condition(&self) -> WriteCondition {
+    pub(crate) fn condition(&self) -> WriteCondition {
         match self.target {
             LifecycleTarget::Current(judged) => WriteCondition::IfUnchanged(judged),
-            LifecycleTarget::Noncurrent(_, judged, newer) => {
-                WriteCondition::IfNoncurrent { judged, newer }
-            }
+            LifecycleTarget::Noncurrent(_, judged, newer) => WriteCondition::IfNoncurrent {
+                judged,
+                newer,
+                below_markers: self.below_markers.clone(),
+            },
             // With versioning suspended, a new object may have taken the marker's id `null`.
             LifecycleTarget::LoneMarker(_) => WriteCondition::IfUnchanged(ObservedVersion::ABSENT),
             LifecycleTarget::Upload(_) => WriteCondition::None,
@@ -214,7 +218,8 @@ impl LifecycleSearch<'_> {
         if let Some(due) = due.filter(|due| due.at_ms <= self.until_ms)
             && let Ok(key) = KeyName::from_bytes(name)
         {
-            page.found.push(LifecycleAction { key, target, size, due, class: None });
+            let (class, below_markers) = (None, Vec::new());
+            page.found.push(LifecycleAction { key, target, size, due, class, below_markers });
         }
     }
 
@@ -245,7 +250,8 @@ impl LifecycleSearch<'_> {
         if let Some((due, class)) = transition
             && let Ok(key) = KeyName::from_bytes(name)
         {
-            page.found.push(LifecycleAction { key, target, size, due, class: Some(class) });
+            let (class, below_markers) = (Some(class), Vec::new());
+            page.found.push(LifecycleAction { key, target, size, due, class, below_markers });
         }
     }
 
@@ -369,11 +375,17 @@ impl LifecycleSearch<'_> {
                 VersionRow::Object(row) => row.head.aged_from_ms(),
                 VersionRow::Marker(marker) => marker.aged_from_ms(),
             };
+            let is_marker = matches!(row, VersionRow::Marker(_));
             match row {
                 VersionRow::Marker(newest) if is_newest => {
                     marker = Some((row_key.to_vec(), newest))
                 }
                 row => self.evaluate_noncurrent(row_key, row, &mut above, page),
+            }
+            if is_marker {
+                above.markers = above.markers.saturating_add(1);
+            } else if above.markers >= MARKERS_SKIPPED_MAX && above.noncurrent <= self.keep_max() {
+                above.below_markers.extend(version_order_of(row_key));
             }
             above.modified_ms = Some(modified_ms);
 
@@ -400,6 +412,11 @@ impl LifecycleSearch<'_> {
         }
         page.damaged.extend(damaged.into_iter().map(|row_key| (VERSION, row_key)));
         Ok(is_finished)
+    }
+
+    /// Returns the largest number of noncurrent versions that a rule keeps.
+    fn keep_max(&self) -> u32 {
+        self.rules.rules.iter().filter_map(|rule| rule.noncurrent?.keep).max().unwrap_or(0)
     }
 
     fn evaluate_lone_marker(
@@ -485,6 +502,7 @@ impl LifecycleSearch<'_> {
 
         let noncurrent = due.and_then(|due| self.rules.rules[due.rule].noncurrent);
         let keep = noncurrent.and_then(|noncurrent| noncurrent.keep).unwrap_or(0);
+        let found_before = page.found.len();
         self.add(
             page,
             &name,
@@ -492,6 +510,10 @@ impl LifecycleSearch<'_> {
             subject.size.unwrap_or(0),
             due,
         );
+        if let Some(action) = page.found.get_mut(found_before) {
+            action.below_markers =
+                above.below_markers.iter().take(keep as usize).copied().collect();
+        }
     }
 }
 

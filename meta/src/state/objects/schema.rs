@@ -330,6 +330,13 @@ pub(crate) struct VersionsAbove {
     /// keeps a number of versions. Omitted if 0, so that the encoding matches older releases.
     #[serde(default, skip_serializing_if = "is_zero_count")]
     pub(crate) recent: u32,
+    /// How many of them are delete markers. This and the next field are not stored, because a new
+    /// leader scans the bucket again.
+    #[serde(skip)]
+    pub(crate) markers: u32,
+    /// The positions of the newest objects that lie below more markers than a command reads.
+    #[serde(skip)]
+    pub(crate) below_markers: Vec<VersionOrder>,
 }
 
 fn is_zero_count(count: &u32) -> bool {

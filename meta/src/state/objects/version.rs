@@ -452,8 +452,8 @@ pub(crate) fn find_if(
     };
 
     condition::check(&condition, object)?;
-    if let WriteCondition::IfNoncurrent { newer, .. } = condition
-        && !is_surplus(rows, bucket, key, location, newer)?
+    if let WriteCondition::IfNoncurrent { newer, below_markers, .. } = condition
+        && !is_surplus(rows, bucket, key, location, newer, &below_markers)?
     {
         return Err(Rejection::ObjectChanged.into());
     }
@@ -524,9 +524,9 @@ pub(crate) fn remove(
     Ok(marker)
 }
 
-/// Maximum number of delete markers that are skipped to count newer objects. A version below
-/// more of them stays until a rule has removed some of the markers.
-const MARKERS_SKIPPED_MAX: u32 = 256;
+/// Maximum number of delete markers that are read to count newer objects, so that a command takes
+/// little time. The command lists the objects below them.
+pub(crate) const MARKERS_SKIPPED_MAX: u32 = 256;
 
 /// Whether a version is noncurrent and has at least `newer_min` newer noncurrent objects.
 fn is_surplus(
@@ -535,6 +535,7 @@ fn is_surplus(
     key: &KeyName,
     location: VersionLocation,
     newer_min: u32,
+    below_markers: &[VersionOrder],
 ) -> Result<bool, StoreError> {
     let VersionLocation::Noncurrent(order) = location else { return Ok(false) };
     let has_current = rows.contains(KEY, &key_row_key(bucket.id, key.as_bytes()))?;
@@ -547,6 +548,7 @@ fn is_surplus(
         version_row_key(bucket.id, key.as_bytes(), order),
     );
     let (mut objects, mut markers, mut damage) = (0, 0, None);
+    let mut counted_until = Vec::new();
     if newer_min > 0 {
         rows.scan(VERSION, &first, Some(&end), &mut |row_key, value| {
             match VersionRow::decode(row_key, value) {
@@ -556,10 +558,30 @@ fn is_surplus(
             }
             let is_finished =
                 objects == newer_min || markers == MARKERS_SKIPPED_MAX || damage.is_some();
-            if is_finished { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if !is_finished {
+                return ControlFlow::Continue(());
+            }
+            counted_until = row_key.to_vec();
+            ControlFlow::Break(())
         })?;
     }
-    damage.map_or(Ok(objects >= newer_min), Err)
+    if let Some(error) = damage {
+        return Err(error);
+    }
+
+    // A listed object counts if it still exists, and has not been counted yet.
+    for order in below_markers.iter().filter(|_| markers == MARKERS_SKIPPED_MAX) {
+        let row_key = version_row_key(bucket.id, key.as_bytes(), *order);
+        if counted_until < row_key
+            && row_key < end
+            && let Some(value) = rows.get(VERSION, &row_key)?
+            && matches!(VersionRow::decode(&row_key, &value)?, VersionRow::Object(_))
+        {
+            objects += 1;
+            counted_until = row_key;
+        }
+    }
+    Ok(objects >= newer_min)
 }
 
 /// Makes the newest version of a key visible if it is an object and no other one is visible.

@@ -314,6 +314,7 @@ fn commands() -> Vec<Command> {
                 condition: WriteCondition::IfNoncurrent {
                     judged: ObservedVersion::ABSENT,
                     newer: 1,
+                    below_markers: Vec::new(),
                 },
                 class: StorageClass::GlacierIr,
             }],
@@ -405,7 +406,7 @@ fn commands() -> Vec<Command> {
                             prefix: ByteBuf::from(vec![1]),
                             modified_ms: Some(9),
                             noncurrent: 2,
-                            recent: 0,
+                            ..VersionsAbove::default()
                         }),
                     },
                 )),

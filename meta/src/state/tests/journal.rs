@@ -363,7 +363,11 @@ fn a_rule_removes_no_version_that_is_pending_or_has_failed() {
         let status =
             replication::replication_status(&view, &bucket, &key, &old, StatusUse::Display)
                 .unwrap();
-        let condition = WriteCondition::IfNoncurrent { judged: old.observed_version(), newer: 0 };
+        let condition = WriteCondition::IfNoncurrent {
+            judged: old.observed_version(),
+            newer: 0,
+            below_markers: Vec::new(),
+        };
         let version =
             DeletedVersion { name: old.head.name(), bypasses_governance: false, judged_ms: None };
         (

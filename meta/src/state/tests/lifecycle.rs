@@ -335,7 +335,8 @@ fn a_version_that_became_the_newest_is_kept() {
     else {
         panic!("{found:?}")
     };
-    let condition = WriteCondition::IfNoncurrent { judged: *judged, newer: *newer };
+    let condition =
+        WriteCondition::IfNoncurrent { judged: *judged, newer: *newer, below_markers: Vec::new() };
 
     // A client deletes the newer version before the command comes.
     let VersionName::Id(order) = *name else { panic!("it has an id") };
@@ -361,9 +362,7 @@ fn a_version_that_a_rule_keeps_by_now_stays() {
             Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
         let found = fixture.search(&rules, u64::MAX, 1000);
         let actions = found.iter().map(|found| match found.target {
-            LifecycleTarget::Noncurrent(name, judged, newer) => {
-                (name, WriteCondition::IfNoncurrent { judged, newer })
-            }
+            LifecycleTarget::Noncurrent(name, ..) => (name, found.condition()),
             _ => panic!("{found:?}"),
         });
         actions.collect::<Vec<_>>()
@@ -379,6 +378,51 @@ fn a_version_that_a_rule_keeps_by_now_stays() {
 
     fixture.put("k");
     assert_eq!(fixture.delete("k", condition, Some(name)), Ok(()));
+}
+
+/// Returns a key with six noncurrent objects, which have many delete markers between and above
+/// them, and the removals of objects that a rule asks for if it keeps three.
+fn buried_versions(rows_max: usize) -> (TestBucket, Vec<(VersionName, WriteCondition)>) {
+    let mut fixture = TestBucket::new();
+    for (objects, markers) in [(4, 300), (1, 300), (1, 1)] {
+        (0..objects).for_each(|_| fixture.put("k"));
+        (0..markers).for_each(|_| fixture.delete("k", WriteCondition::None, None).unwrap());
+    }
+
+    let noncurrent = Some(NoncurrentExpiration { days: 1, keep: Some(3) });
+    let rules = Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], ..Lifecycle::default() };
+    let found = fixture.search(&rules, u64::MAX, rows_max);
+    let actions = found.iter().map(|found| match found.target {
+        LifecycleTarget::Noncurrent(name, ..) => (name, found.condition()),
+        _ => panic!("{found:?}"),
+    });
+    (fixture, actions.collect())
+}
+
+#[test]
+fn versions_below_many_markers_are_removed() {
+    for rows_max in [7, 1000] {
+        let (mut fixture, surplus) = buried_versions(rows_max);
+        assert_eq!(surplus.len(), 3);
+        for (name, condition) in surplus {
+            assert_eq!(fixture.delete("k", condition, Some(name)), Ok(()));
+        }
+    }
+}
+
+#[test]
+fn a_listed_version_counts_once_and_only_while_it_exists() {
+    let (mut fixture, surplus) = buried_versions(1000);
+    let (name, condition) = surplus[0].clone();
+    let WriteCondition::IfNoncurrent { judged, newer, below_markers } = condition.clone() else {
+        panic!("{condition:?}")
+    };
+    let [first, second] = below_markers[..] else { panic!("{below_markers:?}") };
+
+    let twice = WriteCondition::IfNoncurrent { judged, newer, below_markers: vec![first, first] };
+    assert_eq!(fixture.delete("k", twice, Some(name)), Err(Rejection::ObjectChanged));
+    fixture.delete("k", WriteCondition::None, Some(VersionName::Id(second))).unwrap();
+    assert_eq!(fixture.delete("k", condition, Some(name)), Err(Rejection::ObjectChanged));
 }
 
 /// Moves small objects too: those of these tests are empty.

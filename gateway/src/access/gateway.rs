@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use client::key_reader::KeyReader;
 use client::key_writer::{KeyWriter, LoanReturn};
+use client::read_leases::ReadLeaseRenewal;
 use delivery::minio::EventOrigin;
 use platform::fair_share::Budget;
 use rpc::service::{CallError, Datanodes, OmService};
@@ -117,6 +118,7 @@ impl Gateway {
         let writer = KeyWriter::new(config.writer, session.clone(), datanodes.clone());
         config.workers.start(&writer, LoanReturn);
         let reader = KeyReader::new(session.clone(), datanodes);
+        config.workers.start(reader.leases(), ReadLeaseRenewal::new(reader.leases()));
         let keys = SigningKeyCache::new(&config);
         let signers = Signers::new(config.policy_dialect());
 

@@ -20,6 +20,9 @@
 //! it first, together with the tokens of the following blocks. If a datanode rejects a token
 //! anyway, the reader renews it and retries once.
 //!
+//! A read of more than one chunk also holds a lease, so that it survives the deletion of its object
+//! (see `read_leases`).
+//!
 //! # Errors
 //!
 //! After an error, the rest of the range cannot be read. The gateway then aborts the connection, so
@@ -55,6 +58,7 @@ use wire::storage::health::PROGRESS_TIMEOUT;
 use crate::block_reader::{BlockReader, BlockSources, ReadOptions, recoverability};
 use crate::error::failure_of;
 use crate::metrics;
+use crate::read_leases::{ReadLease, ReadLeases};
 
 /// The memory in bytes of a cursor that reads ahead as little as possible: the window that is being
 /// sent, and the next one.
@@ -85,12 +89,20 @@ pub struct KeyReader {
     datanodes: Arc<Datanodes>,
     /// The containers for which a background location refresh was requested recently.
     doubted: Mutex<BTreeSet<ContainerId>>,
+    leases: Arc<ReadLeases>,
 }
 
 impl KeyReader {
     /// Creates a reader that asks OM through `session`.
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Arc<Self> {
-        Arc::new(Self { session, datanodes, doubted: Mutex::default() })
+        let leases = ReadLeases::new(session.clone());
+        Arc::new(Self { session, datanodes, doubted: Mutex::default(), leases })
+    }
+
+    /// Returns the long reads, for which the caller must start a
+    /// [`ReadLeaseRenewal`](crate::read_leases::ReadLeaseRenewal).
+    pub fn leases(&self) -> &Arc<ReadLeases> {
+        &self.leases
     }
 
     /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
@@ -116,8 +128,13 @@ impl KeyReader {
         first: LayoutPage,
         range: Range<u64>,
     ) -> KeyCursor {
+        // A shorter range fits into the socket's buffer, however slow the client is.
+        let lease = (range.end.saturating_sub(range.start) > CHUNK)
+            .then(|| self.leases.acquire(bucket.id.group(), write_id, range.start));
+
         let mut cursor = KeyCursor {
             reader: self.clone(),
+            lease,
             bucket,
             write_id,
             memory_bytes: READ_AHEAD_BYTES as u64,
@@ -155,6 +172,7 @@ impl KeyReader {
 /// A read in progress, with its position and its read-ahead buffers.
 pub struct KeyCursor {
     reader: Arc<KeyReader>,
+    lease: Option<ReadLease>,
     bucket: BucketRef,
     write_id: WriteId,
     /// The memory for windows in bytes.
@@ -312,6 +330,9 @@ impl KeyCursor {
 
         let data = self.ready.pop_front();
         self.position += data.as_ref().map_or(0, |data| data.len() as u64);
+        if let Some(lease) = &self.lease {
+            lease.advance(self.position);
+        }
         Ok(data)
     }
 

@@ -10,10 +10,10 @@ use wire::om::segments::Segments;
 use wire::om::{
     ChangeSettings, CommitKey, DeleteKeys, GetLayout, GetUpload, KeyCommitted, KeyFound,
     KeysDeleted, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, LookupKey, RefreshLocations, Rejection,
-    RenewTokens, SettingsChanged, UploadInfo,
+    RenewReadLeases, RenewTokens, SettingsChanged, UploadInfo,
 };
 use wire::status::{Failure, Status};
-use wire::storage::block::{BlockEntry, BlockToken, ContainerLocation};
+use wire::storage::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 
 use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;
@@ -180,6 +180,14 @@ impl Handle for RenewTokens {
 
         memory.wait_token_keys().await?;
         Ok(memory.read_tokens(self.blocks.iter().copied())?)
+    }
+}
+
+impl Handle for RenewReadLeases {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        memory.read_leases.renew(&self.writes, om.config().delete_grace_ms);
+        // A deposed leader must fail, so that the gateway turns to the new one.
+        om.view().await.map(drop)
     }
 }
 

@@ -9,7 +9,8 @@ use wire::limits::{
 };
 use wire::om::{
     BATCH_CALLS_MAX, CHANGES_PER_PAGE, DELETE_KEYS_PER_COMMAND, EncryptionKeyChange,
-    KEY_USES_PER_COMMAND, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection, TARGETS_PER_BUCKET_MAX,
+    KEY_USES_PER_COMMAND, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, READ_LEASES_PER_CALL_MAX, Rejection,
+    TARGETS_PER_BUCKET_MAX,
 };
 
 /// Maximum length of user ids, access keys, secrets and locations, in bytes.
@@ -57,6 +58,9 @@ pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
         }
         OmRequest::RenewTokens(renew) => {
             at_most(renew.blocks.len(), LAYOUT_PAGE_ENTRIES_MAX, "tokens to renew")?;
+        }
+        OmRequest::RenewReadLeases(renew) => {
+            at_most(renew.writes.len(), READ_LEASES_PER_CALL_MAX, "read leases to renew")?;
         }
         OmRequest::ReleaseBlocks(release) => {
             at_most(release.blocks.len(), usize::from(LOAN_IDS_MAX), "blocks in one release")?;

@@ -7,6 +7,7 @@
 //! are never allocated from here, because a new leader would not know which were in use.
 
 pub(crate) mod lifecycle;
+pub(crate) mod read_leases;
 pub(crate) mod reconciliation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,7 @@ use wire::storage::block::{
 use wire::storage::erasure::{CodedContainer, WriteCoding};
 
 use self::lifecycle::LifecycleMemory;
+use self::read_leases::ReadLeases;
 use self::reconciliation::ReconciliationMemory;
 use crate::account_locks::AccountLocks;
 use crate::bucket_cache::BucketCache;
@@ -104,6 +106,7 @@ pub(crate) struct LeaderMemory {
     /// Which gateway delivers to which target.
     pub(crate) claims: Mutex<TargetAssignments>,
     pub(crate) reconciliation: ReconciliationMemory,
+    pub(crate) read_leases: ReadLeases,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
     /// The erasure coding for large objects, as SCM last reported it.
@@ -192,6 +195,7 @@ impl LeaderMemory {
             previewing: tokio::sync::Mutex::default(),
             claims: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),
+            read_leases: ReadLeases::new(),
             is_space_short: AtomicBool::new(false),
             coding: Mutex::default(),
             wanted_lists: Mutex::default(),

@@ -34,6 +34,7 @@ use crate::state::blocks::deletion::{BeginHandover, FinishHandover};
 use crate::state::blocks::lease::{AddLease, DropLeases, EndLeases, RetireContainer};
 use crate::state::blocks::loan::{ExpireLoans, TakeLoan};
 use crate::state::blocks::orphan::FreeOrphans;
+use crate::state::blocks::postponement::PostponeDeletion;
 use crate::state::buckets::bucket::InitDefaults;
 use crate::state::cluster::session::{EndSession, OpenSession};
 use crate::state::cluster::time::CommandTime;
@@ -183,6 +184,7 @@ commands! {
     79 => GiveUpName,
     80 => Refuse,
     81 => SetRootKey,
+    82 => PostponeDeletion,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written

@@ -3,11 +3,12 @@
 //! multipart uploads. They also run queued cleanup that was too large for one Raft command, and
 //! pass freed blocks to SCM for deletion.
 //!
-//! A freed block first waits for a grace period, so that downloads in progress can finish. Its
-//! deletion must then be committed in both OM's and SCM's Raft log, and survive a crash between the
-//! two commits. So OM commits a numbered batch of blocks (`BeginHandover`), sends it to SCM
-//! (`LogDeletions`), and only then drops the blocks' rows (`FinishHandover`). A new leader sends an
-//! unfinished batch again, and SCM ignores a number that it has seen.
+//! A freed block first waits for a grace period, and for another one each time that a gateway is
+//! still reading it (`PostponeDeletion`). Its deletion must then be committed in both OM's and
+//! SCM's Raft log, and survive a crash between the two commits. So OM commits a numbered batch of
+//! blocks (`BeginHandover`), sends it to SCM (`LogDeletions`), and only then drops the blocks' rows
+//! (`FinishHandover`). A new leader sends an unfinished batch again, and SCM ignores a number that
+//! it has seen.
 //!
 //! No blocks are passed to SCM while a restore of OM awaits an operator's confirmation. For corrupt
 //! rows, see `workers`.
@@ -31,8 +32,9 @@ use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::RowsExt;
 use crate::state::apply::Apply;
-use crate::state::blocks::deletion::{self, BeginHandover, FinishHandover, HANDOVER_BLOCKS_MAX};
+use crate::state::blocks::deletion::{self, BeginHandover, DueBlocks, FinishHandover};
 use crate::state::blocks::loan::{ExpireLoans, LOANS_ENDED_MAX, first_of};
+use crate::state::blocks::postponement::{self, PostponeDeletion};
 use crate::state::blocks::schema::{BLOCK, DELETED, LOAN, LoanRow};
 use crate::state::cluster::schema::{SESSION, SessionRow, WORK};
 use crate::state::cluster::session::{self, EndSession};
@@ -78,13 +80,15 @@ fn older_than(om: &Om, log: &mut AgeLog, age_ms: u64) -> Result<Cutoff, Failure>
     Ok(Cutoff { before_ms: clock::now_ms().saturating_sub(age_ms), until_index })
 }
 
-/// Returns the cutoff for rows whose delete grace period is over.
-fn past_grace(om: &Om, ages: &mut AgeLog) -> Result<Cutoff, Failure> {
+/// Returns the cutoff for rows whose delete grace period is over. It covers none while a new leader
+/// may not know all reads in progress, and none that is postponed after this call.
+fn past_grace(om: &Om, memory: &LeaderMemory, ages: &mut AgeLog) -> Result<Cutoff, Failure> {
     if wire::planted::gc_without_grace() {
         return Ok(Cutoff::before(u64::MAX));
     }
-    let grace_ms = om.delete_grace_ms();
-    older_than(om, ages, grace_ms)
+    let cutoff = older_than(om, ages, om.delete_grace_ms())?;
+    let knows_reads = memory.read_leases.are_known(om.config().delete_grace_ms);
+    Ok(if knows_reads { cutoff } else { Cutoff::before(0) })
 }
 
 /// Ends the sessions of gateways that were silent for too long.
@@ -130,7 +134,8 @@ impl Worker for SessionExpiry {
             }
         }
 
-        // This worker cannot be paused, so the metric stays current even while deletion is paused.
+        // This worker cannot be paused, so these stay current even while deletion is paused.
+        memory.read_leases.forget_expired();
         measure_backlog(om)?;
         Ok(Progress::done(done))
     }
@@ -216,9 +221,9 @@ impl Worker for WorkQueue {
     async fn run_once(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
         let memory = &*om.leading()?;
 
+        let grace = past_grace(om, memory, &mut self.ages)?;
         let mut done = 0;
         for _ in 0..STEPS_MAX {
-            let grace = past_grace(om, &mut self.ages)?;
             let is_marked_damaged = |row_key: &[u8]| memory.is_marked_damaged(WORK.name(), row_key);
             let row_key = match work::next_due(&om.applied_view()?, grace, &is_marked_damaged) {
                 Ok(Some(row_key)) => row_key,
@@ -230,7 +235,15 @@ impl Worker for WorkQueue {
                 Err(error) => return Err(om.fault(&error)),
             };
 
-            match propose(om, WorkOff { row_key: row_key.clone().into() }).await? {
+            let write_id = postponement::write_of_work(&om.applied_view()?, &row_key);
+            let write_id = write_id.map_err(|error| om.fault(&error))?;
+            let step = if write_id.is_some_and(|write_id| memory.read_leases.covers(write_id)) {
+                let work = Some(row_key.clone().into());
+                propose(om, PostponeDeletion { work, blocks: Vec::new() }).await?.map(|()| 1)
+            } else {
+                propose(om, WorkOff { row_key: row_key.clone().into() }).await?
+            };
+            match step {
                 Some(count) => done += u64::from(count),
                 None => mark_damaged(om, memory, WORK, &row_key),
             }
@@ -256,27 +269,40 @@ impl Worker for DeletionHandover {
         check_clock(om)?;
         let memory = &*om.leading()?;
 
-        let mut done = 0;
-        for _ in 0..STEPS_MAX {
-            let grace = past_grace(om, &mut self.ages)?;
+        let grace = past_grace(om, memory, &mut self.ages)?;
+        let (mut done, mut steps) = (0, 0);
+        while steps < STEPS_MAX {
             let view = om.view().await.map_err(failure_of)?;
             let due = deletion::due(view.as_ref(), grace).map_err(|error| om.fault(&error))?;
+            let Some(DueBlocks { rows, damaged }) = due else { break };
+            let leases = &memory.read_leases;
+            let candidates = if leases.is_empty() { &[][..] } else { &rows[..] };
+            let blocks =
+                postponement::blocks_being_read(view.as_ref(), candidates, |id| leases.covers(id));
+            let blocks = blocks.map_err(|error| om.fault(&error))?;
             drop(view);
-            let Some(damaged) = due else { break };
             om.count_damaged(memory, DELETED, &damaged);
 
+            steps += 1;
+            if !blocks.is_empty() {
+                om.propose(PostponeDeletion { blocks, work: None }).await.map_err(failure_of)?;
+                continue;
+            }
+
+            // Rows are only appended meanwhile, so the batch has those that were checked.
             let skip = damaged.into_iter().map(ByteBuf::from).collect();
             let begin = BeginHandover {
                 freed_before_ms: grace.before_ms,
                 freed_until_index: grace.until_index,
-                count_max: HANDOVER_BLOCKS_MAX,
+                count_max: rows.len() as u32,
                 skip,
             };
             let Some(handover) = om.propose(begin).await.map_err(failure_of)? else { break };
             done += hand_over_batch(om, memory, &handover).await?;
         }
 
-        Ok(Progress { backlog: Some(measure_backlog(om)?), ..queue_progress(done) })
+        let has_more = steps == STEPS_MAX || queue_progress(done).has_more;
+        Ok(Progress { done, has_more, backlog: Some(measure_backlog(om)?) })
     }
 
     fn is_paused_by(&self, om: &Om) -> bool {

@@ -7,6 +7,7 @@ mod damaged_rows;
 mod format_om;
 mod om_groups;
 mod own_containers;
+mod read_leases;
 mod restore;
 mod service;
 mod support;

@@ -469,8 +469,8 @@ impl Default for Internal {
 pub struct Om {
     /// Size of the cache for object metadata.
     pub cache: Size,
-    /// How long the data of a deleted object is kept for downloads in progress. The default is
-    /// shortened to 32 minutes while a disk is more than 90 % full.
+    /// How long the data of a deleted object is kept. A download in progress extends it. The
+    /// default is shortened to 32 minutes while a disk is more than 90 % full.
     pub delete_grace: Span,
     /// Time after which the blocks of an unfinished write are reclaimed.
     pub open_key_expire_after: Span,

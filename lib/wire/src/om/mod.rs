@@ -130,6 +130,7 @@ service_calls! {
     change DeleteNamespaceBucket => (),
     read ListNamespaceBuckets => Vec<NamespaceBucket>,
     read RenewTokens => Vec<BlockToken>,
+    read RenewReadLeases => (),
     read GetWriteCoding => Option<WriteCoding>,
     read CheckQuota => (),
     read ListDamagedRows => DamagedRows,

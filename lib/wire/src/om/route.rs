@@ -65,6 +65,7 @@ impl OmRequest {
             Self::ReleaseBlocks(call) => Route::Group(call.context.session.group()),
             Self::StageBlocks(call) => Route::Group(call.context.session.group()),
             Self::GetLayout(call) => Route::Group(call.bucket.id.group()),
+            Self::RenewReadLeases(call) => Route::Group(call.group),
             Self::ListContainerKeys(call) => Route::Group(call.container.group()),
             Self::GetSubscription(call) => Route::Group(call.subscription.bucket.group()),
             Self::ReadChanges(call) => Route::Group(call.subscription.bucket.group()),

@@ -10,6 +10,8 @@
 //!
 //! OM in turn leases the ids from SCM ([`crate::scm`]).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::host::HostPort;
@@ -151,4 +153,19 @@ pub struct RefreshLocations {
 pub struct RenewTokens {
     /// The blocks and the lengths of the whole blocks in bytes, at most `LAYOUT_PAGE_ENTRIES_MAX`.
     pub blocks: Vec<(BlockId, u64)>,
+}
+
+/// How often a gateway sends [`RenewReadLeases`] while it has long reads.
+pub const READ_LEASE_RENEWAL: Duration = Duration::from_secs(1);
+/// The maximum number of writes in one [`RenewReadLeases`].
+pub const READ_LEASES_PER_CALL_MAX: usize = 4096;
+
+/// Asks OM not to erase the data of these writes yet, because the caller is reading them. It
+/// changes only the leader's memory, and expires unless it is repeated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewReadLeases {
+    /// The OM group of the objects.
+    pub group: OmGroupId,
+    /// At most [`READ_LEASES_PER_CALL_MAX`].
+    pub writes: Vec<WriteId>,
 }

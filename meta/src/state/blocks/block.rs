@@ -110,7 +110,7 @@ pub(crate) fn drop_reference(
             &row_key,
             &BlockRow { state: BlockState::Freed, references: 0, key: None, ..row },
         )?;
-        return queue_freed(txn, block, row.length);
+        return queue_freed(txn, block, Some(row.length));
     }
 
     let references = row.references - 1;
@@ -146,12 +146,16 @@ pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), Sto
         key: None,
     };
     txn.put(BLOCK, &block.to_row_key(), &row)?;
-    queue_freed(txn, block, 0)
+    queue_freed(txn, block, Some(0))
 }
 
-fn queue_freed(txn: &mut Txn<'_, '_>, block: BlockId, length: u64) -> Result<(), StoreError> {
+pub(super) fn queue_freed(
+    txn: &mut Txn<'_, '_>,
+    block: BlockId,
+    length: Option<u64>,
+) -> Result<(), StoreError> {
     let row_key = ordinal_row_key(txn.index, txn.next_ordinal());
-    let row = DeletedRow { block, freed_ms: txn.now_ms, length: Some(length) };
+    let row = DeletedRow { block, freed_ms: txn.now_ms, length };
     txn.put_bytes(DELETED, &row_key, &encode(&row))
 }
 

@@ -3,7 +3,8 @@
 //! A block cannot be deleted as soon as its object is, because a download that has already fetched
 //! the block list may still read it. [`free_version_blocks`] therefore only drops references. A
 //! block with none left is *freed*: appended to the `deleted` queue with a timestamp. It stays
-//! readable for the *deletion grace period*, normally `om.delete_grace`.
+//! readable for the *deletion grace period*, normally `om.delete_grace`. A download that takes
+//! longer extends it (see `postponement`).
 //!
 //! OM and SCM have separate Raft logs, so no transaction can move a block from one to the other. If
 //! OM dropped its rows first and then crashed, the blocks would leak. The leader instead sends the
@@ -272,16 +273,23 @@ pub(crate) fn backlog_bytes(
     Ok((bytes, newest))
 }
 
-/// Checks whether a handover is due, and returns `None` if not. Otherwise returns the row keys of
-/// the corrupt rows that the next batch must skip, or an empty list if a batch is already in
-/// progress.
-pub(crate) fn due(rows: &impl Rows, grace: Cutoff) -> Result<Option<Vec<Vec<u8>>>, StoreError> {
+/// The candidates for the next batch. Both lists are empty if a batch is already in progress.
+#[derive(Default)]
+pub(crate) struct DueBlocks {
+    /// The first rows of `deleted` whose grace period has ended.
+    pub(crate) rows: Vec<(Vec<u8>, DeletedRow)>,
+    /// Row keys of the corrupt rows that the batch must skip.
+    pub(crate) damaged: Vec<Vec<u8>>,
+}
+
+/// Checks whether a handover is due, and returns `None` if not.
+pub(crate) fn due(rows: &impl Rows, grace: Cutoff) -> Result<Option<DueBlocks>, StoreError> {
     if rows.contains(META, META_HANDOVER)? {
-        return Ok(Some(Vec::new()));
+        return Ok(Some(DueBlocks::default()));
     }
     let next =
         rows.readable_rows::<DeletedRow>(DELETED, &[], None, HANDOVER_BLOCKS_MAX as usize)?;
-    let is_due =
-        next.rows.first().is_some_and(|(row_key, row)| grace.covers(row_key, row.freed_ms));
-    Ok(is_due.then_some(next.damaged))
+    let is_due = |(row_key, row): &(Vec<u8>, DeletedRow)| grace.covers(row_key, row.freed_ms);
+    let due = Vec::from_iter(next.rows.into_iter().take_while(is_due));
+    Ok((!due.is_empty()).then_some(DueBlocks { rows: due, damaged: next.damaged }))
 }

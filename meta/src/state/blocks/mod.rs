@@ -29,6 +29,7 @@
 //! * `block`: a commit makes a *write* the owner of its blocks. A write is the data of one PUT or
 //!   multipart upload, identified by a `WriteId`. `layout` stores its block list.
 //! * `deletion`: freed blocks are passed to SCM after a grace period.
+//! * `postponement`: that period starts again for blocks that are still being read.
 //! * `orphan`: blocks that datanodes store but no row accounts for are freed.
 //!
 //! # Example
@@ -53,5 +54,6 @@ pub(crate) mod layout;
 pub(crate) mod lease;
 pub(crate) mod loan;
 pub(crate) mod orphan;
+pub(crate) mod postponement;
 pub(crate) mod schema;
 pub(crate) mod staging;

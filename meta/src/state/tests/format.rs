@@ -39,6 +39,7 @@ use crate::state::blocks::deletion::{BeginHandover, FinishHandover};
 use crate::state::blocks::lease::{AddLease, DropLeases, EndLeases, RetireContainer};
 use crate::state::blocks::loan::{ExpireLoans, TakeLoan};
 use crate::state::blocks::orphan::FreeOrphans;
+use crate::state::blocks::postponement::PostponeDeletion;
 use crate::state::blocks::schema::{
     Data, LAYOUT, LEASE, LayoutItem, LeaseRow, PartLayout, layout_row_key,
 };
@@ -480,7 +481,9 @@ fn all_commands() -> Vec<Command> {
     let former = vec!["0123456789abcdef".into()];
     let row = RootKeyRow { access_key: "AK".into(), generation: 7, former };
     let root_key = SetRootKey { replaces: Some(0), row, key: None }.into();
-    [commands(), of_journal, last, of_snapshots, vec![root_key]].concat()
+    let work = Some(work_row_key(1, 1 << 40, 0).to_vec().into());
+    let postpone = PostponeDeletion { blocks: vec![ByteBuf::from([0xff; 12])], work }.into();
+    [commands(), of_journal, last, of_snapshots, vec![root_key, postpone]].concat()
 }
 
 /// Returns [`all_commands`], and those of a store with several OM groups.

@@ -34,6 +34,7 @@ use super::{groups, invariants, user};
 use crate::state::blocks::lease::EndLeases;
 use crate::state::blocks::loan;
 use crate::state::blocks::orphan::FreeOrphans;
+use crate::state::blocks::postponement::PostponeDeletion;
 use crate::state::blocks::schema::{BLOCK, BlockRow, BlockState, Data};
 use crate::state::buckets::bucket::{InitDefaults, row_by_id, s3_volume};
 use crate::state::buckets::schema::bucket_row_key;
@@ -164,6 +165,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         }
         .into(),
         RetainAccessKeys { access_keys: Vec::new() }.into(),
+        PostponeDeletion::default().into(),
         SetRootKey {
             replaces: None,
             row: RootKeyRow { access_key: "AK".into(), generation: 1, former: Vec::new() },

@@ -12,6 +12,7 @@ mod listing;
 mod locks;
 mod model;
 mod orphans;
+mod postponement;
 mod recorded;
 mod script;
 mod snapshot_model;

@@ -173,7 +173,7 @@ impl Default for GatewayConfig {
             minio: None,
             event_origin: Default::default(),
             console: None,
-            single_replica_classes: vec![StorageClass::ReducedRedundancy],
+            single_replica_classes: Vec::new(),
             customer_keys_without_tls: false,
             key_service: None,
             cluster_key: None,

@@ -76,7 +76,8 @@ pub struct OmConfig {
     pub new_bucket_snapshots: Option<SnapshotSchedule>,
     /// The storage classes whose objects have one replica. Must match the gateways' setting.
     /// Lifecycle rules move objects from such a class only to another one in this list, because a
-    /// transition does not create the additional replicas that other classes promise.
+    /// transition does not create the additional replicas that other classes promise. If it is
+    /// empty, objects that have one replica because of their class gain more.
     pub single_replica_classes: Vec<StorageClass>,
     /// The default replication of a new cluster. If it is three, it also replaces a default of one
     /// that no operator has chosen. Operators change the default with `SetDefaultReplication`.
@@ -134,7 +135,7 @@ impl OmConfig {
             journal_changes_max: Self::JOURNAL_CHANGES_MAX,
             lifecycle_day: Day::REAL,
             new_bucket_snapshots: None,
-            single_replica_classes: vec![StorageClass::ReducedRedundancy],
+            single_replica_classes: Vec::new(),
             default_replication: Replication::One,
             grows_to_three_replicas: false,
             block_bytes_max: BLOCK_BYTES_MAX,

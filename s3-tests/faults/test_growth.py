@@ -91,13 +91,13 @@ def test_one_replica_by_choice_stays_and_the_rest_is_listed_until_it_is_copied(h
 
     first("ferrozone admin workers pause repair")
     grow(first, hosts[1:3])
-    wait_until("the list", lambda: under_replicated(first) == {"default"})
+    wait_until("the list", lambda: under_replicated(first) == {"default", "by-class"})
     assert "with too few replicas" in first.run("ferrozone status -v").stdout
 
     first("ferrozone admin workers resume repair")
     first.sees("ferrozone status", "Healthy")
     assert under_replicated(first) == set()
-    assert replica_counts(first) == {"default": 3, "by-class": 1, "by-bucket": 1}
+    assert replica_counts(first) == {"default": 3, "by-class": 3, "by-bucket": 1}
 
 
 def test_a_restore_from_before_the_growth_keeps_three_replicas(hosts):

@@ -132,7 +132,8 @@ pub(super) async fn run_om(context: &CliContext, args: OmArgs) -> anyhow::Result
         Some(Replication::Three) if of.is_empty() => {
             "Objects that were written with a default of one replica are copied in the background."
         }
-        _ => "Existing objects are unchanged.",
+        Some(Replication::One) => "Existing objects are unchanged.",
+        _ => "Existing objects keep their replicas, or gain those that they lack.",
     };
     context.done(&(), &format!("New objects{of} are stored {on}. {existing}"))
 }

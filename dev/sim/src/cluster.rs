@@ -91,6 +91,9 @@ pub(crate) struct Cluster {
     pub(crate) may_need_recovery: Cell<bool>,
     /// The nodes that have asked for one instead of starting.
     pub(crate) refusals: RefCell<BTreeSet<NodeIndex>>,
+    /// Whether nodes start with the default of `s3.single_replica_classes`. Otherwise they give
+    /// `REDUCED_REDUNDANCY` one replica.
+    pub(crate) has_default_classes: Cell<bool>,
     trace: Rc<Trace>,
     rng: RefCell<ChaCha8Rng>,
     processes: RefCell<BTreeMap<NodeIndex, Rc<Process>>>,
@@ -136,6 +139,7 @@ impl Cluster {
             log: Arc::default(),
             may_need_recovery: Cell::new(false),
             refusals: RefCell::default(),
+            has_default_classes: Cell::new(false),
             trace,
             rng: RefCell::new(seed::stream(seed, "machines")),
             processes: RefCell::default(),
@@ -519,6 +523,9 @@ impl Cluster {
         }
         config.s3.address = address_of(node, S3_PORT);
         config.admin.address = address_of(node, ADMIN_PORT);
+        if !self.has_default_classes.get() {
+            config.s3.single_replica_classes = vec!["REDUCED_REDUNDANCY".to_owned()];
+        }
 
         // Limits that let much happen in a short run.
         config.s3.witness = true;

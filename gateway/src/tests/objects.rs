@@ -4,6 +4,7 @@ use platform::fair_share::Payer;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use wire::limits::BUCKET_CACHE_TTL;
+use wire::om::StorageClass;
 use wire::storage::block::Replication;
 
 use crate::config::GatewayConfig;
@@ -84,7 +85,9 @@ async fn another_replication_holds_for_new_keys_once_it_is_named() {
 
 #[tokio::test]
 async fn storage_class_chooses_the_replication() {
-    let (gateway, om) = gateway().await;
+    let single_replica_classes = vec![StorageClass::ReducedRedundancy];
+    let (gateway, om) =
+        gateway_with(GatewayConfig { single_replica_classes, ..GatewayConfig::default() }).await;
     assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
     for (bucket, class, replication) in [
         (Replication::One, None, Replication::PinnedOne),

@@ -1,11 +1,13 @@
 //! Handlers that create, delete and read buckets, read their configuration, and check quotas.
 
+use std::sync::atomic::Ordering;
+
 use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use store::ReadView;
 use wire::om::{
     BucketInfo, CheckQuota, CreateBucket, CreateNamespaceBucket, DeleteBucket,
-    DeleteNamespaceBucket, GetBucket, GetBucketConfig, Rejection,
+    DeleteNamespaceBucket, GetBucket, GetBucketConfig, Rejection, SetDefaultReplication,
 };
 
 use super::{Handle, check_bucket};
@@ -71,6 +73,14 @@ impl Handle for GetBucket {
             }
             outcome => outcome,
         }
+    }
+}
+
+impl Handle for SetDefaultReplication {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        om.propose(self).await?;
+        memory.has_replication_changed.store(true, Ordering::Relaxed);
+        Ok(())
     }
 }
 

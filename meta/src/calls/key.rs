@@ -18,11 +18,11 @@ use wire::storage::block::{BlockEntry, BlockToken, ContainerLocation, Replicatio
 use super::{Handle, check_bucket};
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
-use crate::state::StateError;
 use crate::state::blocks::{block, layout};
 use crate::state::buckets::bucket;
 use crate::state::objects::replication::{self, StatusUse};
 use crate::state::objects::{last_tags, lock, multipart, version};
+use crate::state::{RowsExt, StateError};
 
 impl Handle for CommitKey {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<KeyCommitted, CallError> {
@@ -86,8 +86,18 @@ impl Handle for ChangeSettings {
 impl Handle for GetUpload {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<UploadInfo, CallError> {
         om.read(|view| {
-            let bucket = check_bucket(view, &self.bucket)?;
-            Ok(multipart::get(view, bucket.id, &self.key, self.upload)?.info(self.upload))
+            let current = view.current()?;
+            let (bucket, row) = bucket::check_row(view, current, &self.bucket)?;
+            let mut info =
+                multipart::get(view, bucket.id, &self.key, self.upload)?.info(self.upload);
+
+            // If the choice of one replica has ended, it does not apply to further parts.
+            if info.replication == Replication::PinnedOne
+                && om.config().single_replica_classes.is_empty()
+            {
+                info.replication = row.info(bucket.name, current).replication;
+            }
+            Ok(info)
         })
         .await
     }

@@ -107,6 +107,8 @@ pub(crate) struct LeaderMemory {
     pub(crate) claims: Mutex<TargetAssignments>,
     pub(crate) reconciliation: ReconciliationMemory,
     pub(crate) read_leases: ReadLeases,
+    /// Whether a replication factor was set since `workers::unpinning` last began a scan.
+    pub(crate) has_replication_changed: AtomicBool,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
     /// The erasure coding for large objects, as SCM last reported it.
@@ -196,6 +198,7 @@ impl LeaderMemory {
             claims: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),
             read_leases: ReadLeases::new(),
+            has_replication_changed: AtomicBool::new(false),
             is_space_short: AtomicBool::new(false),
             coding: Mutex::default(),
             wanted_lists: Mutex::default(),

@@ -26,6 +26,7 @@ mod reclaim;
 mod reconciliation;
 mod retire;
 mod snapshot_schedule;
+mod unpinning;
 mod watch_expiry;
 
 use std::sync::Arc;
@@ -62,6 +63,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, reclaim::DeletionHandover::default()),
         workers.start(om, reclaim::UploadExpiry::default()),
         workers.start(om, retire::ContainerRetirement::default()),
+        workers.start(om, unpinning::Unpinning::default()),
         workers.start(om, lifecycle::LifecycleWorker),
         workers.start(om, snapshot_schedule::ScheduleWorker::default()),
         workers.start(om, watch_expiry::WatchExpiry),

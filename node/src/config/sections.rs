@@ -246,8 +246,9 @@ pub struct S3 {
     pub new_buckets_open: bool,
     /// Origins that may access buckets without CORS rules. Each can contain one `*`.
     pub cors_origins: Vec<String>,
-    /// Storage classes whose objects are stored without redundancy. Use the same value on all
-    /// nodes.
+    /// Storage classes whose objects are stored without redundancy, such as `REDUCED_REDUNDANCY`.
+    /// While it is empty, objects that were stored that way gain redundancy. Use the same value on
+    /// all nodes.
     pub single_replica_classes: Vec<String>,
     /// Accepts SSE-C keys from other hosts over plain HTTP, where they can be intercepted. AWS
     /// rejects such requests.

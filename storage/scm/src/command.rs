@@ -95,6 +95,8 @@ pub(crate) enum Command {
     AdvanceFormation(AdvanceFormation),
     /// Deletes the record of a node that owns no datanode.
     UnregisterNode(NodeId),
+    /// Raises containers to three replicas although they were created with one by choice.
+    UnpinContainers(RaiseContainers),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

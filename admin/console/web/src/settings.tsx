@@ -259,7 +259,7 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
       <Form place={place} loaded={loaded} part={({ replication }) => replication} onSave={save}>
         <Field
           name="New objects"
-          about={`Existing objects are unchanged.${hasThree ? "" : " Three replicas need three datanodes."}`}
+          about={`Existing objects lose no replicas.${hasThree ? "" : " Three replicas need three datanodes."}`}
         >
           <Choice
             name="copies"

@@ -179,6 +179,14 @@ pub struct RetireContainer {
     pub group: OmGroupId,
 }
 
+/// Gives three replicas to a container of the type [`Replication::PinnedOne`], because an object in
+/// it should have them. Idempotent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnpinContainer {
+    /// The container.
+    pub container: ContainerId,
+}
+
 /// Lists closed containers that contain little data. OM checks whether they are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRetirable {
@@ -287,6 +295,7 @@ service_calls! {
     once LogDeletions => (),
     read LocateContainers => Vec<ContainerLocation>,
     once RetireContainer => (),
+    once UnpinContainer => (),
     read ListRetirable => Vec<ContainerId>,
     once RegisterDatanode => RegistrationReply,
     once Heartbeat => HeartbeatReply,

@@ -40,8 +40,8 @@ pub enum Replication {
     /// One replica, because that is the store's default. SCM upgrades such a container to
     /// [`Self::Three`] as soon as the default is three.
     One,
-    /// One replica by the owner's choice, through a storage class or a bucket setting. It is never
-    /// upgraded. Since feature level 6.
+    /// One replica by the owner's choice, through a storage class or a bucket setting. It is
+    /// upgraded only at OM's request. Since feature level 6.
     PinnedOne,
     /// Three replicas.
     Three,

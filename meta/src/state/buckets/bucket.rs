@@ -440,8 +440,6 @@ impl Apply for SetDefaultReplication {
     }
 }
 
-impl DirectCall for SetDefaultReplication {}
-
 fn set_defaults(
     txn: &mut Txn<'_, '_>,
     replication: wire::storage::block::Replication,

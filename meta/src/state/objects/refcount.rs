@@ -36,6 +36,7 @@ use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 
 use crate::state::buckets::schema::UsageRow;
+use crate::state::encoding::corrupt;
 use crate::state::objects::last_tags;
 use crate::state::objects::schema::{
     KeyRow, REFCOUNT, SHARED_WRITE, refcount_of_row_key, refcount_row_key,
@@ -196,6 +197,20 @@ pub(crate) fn list(
     let row_keys = found.rows.into_iter().map(|(row_key, _)| row_key).chain(found.damaged);
     let referrers = row_keys.filter_map(|row_key| refcount_of_row_key(&row_key));
     Ok(referrers.map(|(_, bucket, key)| (bucket, key)).collect())
+}
+
+/// Returns the buckets whose versions or preimages refer to a write. Empty if the write has no
+/// rows.
+pub(crate) fn buckets(rows: &impl Rows, write_id: WriteId) -> Result<Vec<BucketId>, StoreError> {
+    let prefix = write_id.to_row_key();
+    let (mut from, end, mut found) = (prefix.to_vec(), end_of(&prefix), Vec::new());
+    while let Some(row_key) = rows.first_row_key(REFCOUNT, &from, &end)? {
+        let (_, id, _) =
+            refcount_of_row_key(&row_key).ok_or_else(|| corrupt(REFCOUNT, &row_key))?;
+        found.push(bucket_of(id).0);
+        from = end_of(&[&prefix[..], &id.to_be_bytes()].concat());
+    }
+    Ok(found)
 }
 
 /// Removes a write's legacy row from `shared_write` and returns its count, or 1 if there is none.

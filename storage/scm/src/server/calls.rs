@@ -12,6 +12,7 @@ use rpc::service::ScmService;
 use tokio::time::{Instant, timeout_at};
 use wire::clock::UnixMs;
 use wire::cluster::recovery::OmEra;
+use wire::cluster::upgrade::FeatureLevel;
 use wire::cluster::upgrade::{ReportProcess, ReportReply};
 use wire::cluster::worker::PauseWorker;
 use wire::failpoint;
@@ -21,7 +22,7 @@ use wire::limits::{CLOCK_SKEW_MS, PAGE_MAX};
 use wire::scm::{
     DatanodeCommand, GrantLease, Heartbeat, HeartbeatReply, Lease, LeasesSynced, ListRetirable,
     LocateContainers, LogDeletions, RegisterDatanode, RegistrationReply, RetireContainer, ScmReply,
-    ScmRequest, SyncLeases,
+    ScmRequest, SyncLeases, UnpinContainer,
 };
 use wire::status::{Failure, Status};
 use wire::storage::block::ContainerLocation;
@@ -213,6 +214,17 @@ impl Scm {
             }
             _ => Ok(()),
         }
+    }
+
+    async fn unpin_container(&self, request: UnpinContainer) -> Result<(), Failure> {
+        if self.group.status().level < FeatureLevel::V0_6 {
+            return Err(Failure::new(Status::Retry, "the store has not been upgraded yet"));
+        }
+        let (containers, now_ms) = (vec![request.container], self.clock().now_ms());
+        let command = Command::UnpinContainers(command::RaiseContainers { containers, now_ms });
+        self.propose(command, Priority::Freeing).await?;
+        tracing::info!(container = request.container.0, "raised a container to three replicas");
+        Ok(())
     }
 
     async fn list_retirable(
@@ -606,6 +618,9 @@ impl Scm {
             }
             Q::RetireContainer(request) => {
                 self.retire_container(request).await.map(A::RetireContainer)
+            }
+            Q::UnpinContainer(request) => {
+                self.unpin_container(request).await.map(A::UnpinContainer)
             }
             Q::ListRetirable(request) => {
                 self.list_retirable(leader, request).await.map(A::ListRetirable)

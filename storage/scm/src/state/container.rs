@@ -188,15 +188,16 @@ pub(super) fn retire(
     Ok(Reply::Done)
 }
 
-/// Raises the replication of containers from one to three. An open container is closed, because its
-/// writers know only one member.
+/// Raises the containers of the type `from` to three replicas. An open container is closed, because
+/// its writers know only one member.
 pub(super) fn raise(
     batch: &mut WriteBatch<'_>,
     command: &RaiseContainers,
+    from: Replication,
 ) -> Result<Reply, StoreError> {
     let mut raised = Vec::new();
     for id in &command.containers {
-        let found = container(batch, *id)?.filter(|row| row.replication == Replication::One);
+        let found = container(batch, *id)?.filter(|row| row.replication == from);
         if let Some(row) = found {
             raised.push((*id, row));
         }

@@ -31,6 +31,7 @@ use store::{Rows, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::cluster::worker::PauseWorker;
 use wire::scm::Lease;
+use wire::storage::block::Replication;
 
 pub(crate) use self::changes::RowChanges;
 pub(crate) use self::coding::{find_serving, formation, lineage, policy, serving};
@@ -100,7 +101,10 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::RegisterDatanode(command) => datanode::register(batch, command),
         Command::AddTokenKey(command) => token_key::add(batch, &command),
         Command::RetireContainer(command) => container::retire(batch, &command),
-        Command::RaiseContainers(command) => container::raise(batch, &command),
+        Command::RaiseContainers(command) => container::raise(batch, &command, Replication::One),
+        Command::UnpinContainers(command) => {
+            container::raise(batch, &command, Replication::PinnedOne)
+        }
         Command::InvalidateReplicas(command) => replica::invalidate(batch, &command),
         Command::BeginCopy(command) => replica::begin_copy(batch, &command),
         Command::EndCopy(command) => replica::end_copy(batch, &command),

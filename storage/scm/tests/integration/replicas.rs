@@ -5,6 +5,7 @@ use rpc::service::call_scm;
 use uuid::Uuid;
 use wire::clock::Clock;
 use wire::cluster::node::LivenessInfo;
+use wire::cluster::upgrade::{FeatureLevel, RaiseFeatureLevel};
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, OmGroupId};
 use wire::scm::operator::{
     CloseContainer, ContainerDetails, ContainerHealth, DatanodeChange, GetContainers, GetRepair,
@@ -13,7 +14,7 @@ use wire::scm::operator::{
 };
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, GENERATION_UNKNOWN, ListRetirable, LogDeletions,
-    RegisterDatanode, ReplicaCondition, ReplicaReport, RetireContainer, SyncLeases,
+    RegisterDatanode, ReplicaCondition, ReplicaReport, RetireContainer, SyncLeases, UnpinContainer,
 };
 use wire::status::Status;
 use wire::storage::block::Replication;
@@ -427,6 +428,10 @@ async fn containers_follow_the_default_unless_they_are_pinned() {
     let found = call_scm(&*scm, GetContainers { containers: vec![pinned] }).await.unwrap();
     assert_eq!((found[0].replication, found[0].replicas.len()), (Replication::PinnedOne, 1));
     assert_eq!(found[0].health, [ContainerHealth::Healthy]);
+
+    call_scm(&*scm, RaiseFeatureLevel { level: FeatureLevel::V0_6 }).await.unwrap();
+    call_scm(&*scm, UnpinContainer { container: pinned }).await.unwrap();
+    fleet.until(pinned, |details| is_whole_on(details, &[1, 2, 3])).await;
     scm.shutdown().await;
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod accidents;
 pub(crate) mod growth;
 pub(crate) mod maintenance;
 pub(crate) mod om_groups;
+pub(crate) mod single_replicas;
 pub(crate) mod slowness;
 
 use std::rc::Rc;
@@ -85,6 +86,8 @@ pub(crate) enum Scenario {
     ForeignContainers,
     /// A store with one node grows under uploads, and then loses its first disk.
     StoreGrows,
+    /// Objects with one replica by their class gain more, and then lose the first one.
+    SingleReplicasGrow,
     /// One of four nodes is decommissioned, and hands its voters to the spare one.
     NodeLeaves,
     /// Two of three nodes are started with each other's disks.
@@ -187,6 +190,7 @@ impl Scenario {
             Self::BadSectors => (StoreKind::Disks, 6, 100_000_000),
             Self::Pause => (StoreKind::Roles, 4, 100_000_000),
             Self::StoreGrows
+            | Self::SingleReplicasGrow
             | Self::NodeLeaves
             | Self::DisksSwapped
             | Self::NodeReplaced
@@ -310,6 +314,7 @@ impl Scenario {
                 Self::LateReservation => om_groups::late_reservation(run).await,
                 Self::ForeignContainers => accidents::foreign_containers(run).await,
                 Self::StoreGrows => growth::grow_and_lose_first_disk(run).await,
+                Self::SingleReplicasGrow => single_replicas::gain_redundancy(run).await,
                 Self::NodeLeaves => growth::decommission_founder(run).await,
                 Self::DisksSwapped => growth::swap_disks(run, case).await,
                 Self::NodeReplaced => maintenance::replace_node(run, case == 1).await,
@@ -341,7 +346,7 @@ impl Scenario {
                 }
             }
             audit_buckets(run).await;
-            if !self.is_accident() && self != Self::StoreGrows {
+            if !self.is_accident() && !matches!(self, Self::StoreGrows | Self::SingleReplicasGrow) {
                 audit::reads(run).await;
             }
         })

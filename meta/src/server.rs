@@ -25,7 +25,7 @@ use store::{ReadView, StoreError, Table};
 use wire::clock;
 use wire::cluster::group::{GroupInfo, MemberRole};
 use wire::cluster::peer::{PeerEndpoint, SnapshotStream};
-use wire::cluster::recovery::OmEra;
+use wire::cluster::recovery::{LogOutline, OmEra};
 use wire::cluster::worker::WorkerStatus;
 use wire::host::HostPort;
 use wire::ids::BucketId;
@@ -156,6 +156,11 @@ impl Om {
     /// Returns a receiver that is notified when the term or the leader changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
+    }
+
+    /// Summarizes this replica's history. See [`Group::outline`].
+    pub async fn outline(&self) -> Option<LogOutline> {
+        self.group.outline(crate::state::summary::is_routine).await
     }
 
     /// Returns the endpoint for messages from this replica's peers.

@@ -60,7 +60,7 @@
 pub(crate) use crate::entry::leader_id::{encode, leader_of};
 use raft::eraftpb::Entry;
 use store::{Rows, StoreError, Table, WriteBatch};
-use wire::cluster::recovery::{Era, LogPosition};
+use wire::cluster::recovery::{Era, LogOutline, LogPosition};
 
 /// How a position relates to a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +84,16 @@ fn era_key(era: Era) -> Vec<u8> {
 /// Returns the index in a row of the history table.
 pub(crate) fn index_of(value: &[u8]) -> Option<u64> {
     value.try_into().ok().map(u64::from_le_bytes)
+}
+
+/// Adds a row of the history table to an outline.
+pub(crate) fn add_row(outline: &mut LogOutline, row_key: &[u8], value: &[u8]) {
+    let Some((kind, id)) = row_key.split_first() else { return };
+    match (kind, id.try_into().map(u64::from_be_bytes), index_of(value)) {
+        (b'l', Ok(leader), Some(index)) => outline.leaders.push((leader, index)),
+        (b'e', Ok(era), _) => outline.superseded.push(era),
+        _ => {}
+    }
 }
 
 /// Moves a position to the next entry. Returns the last position of the previous leader, if the

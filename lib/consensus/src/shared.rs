@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use uuid::Uuid;
 use wire::clock::steady_ns;
 use wire::cluster::group::{Member, MemberInfo, MembershipChange};
-use wire::cluster::recovery::{GroupReply, LogCursor, LogPosition};
+use wire::cluster::recovery::{GroupReply, LogCursor, LogOutline, LogPosition};
 use wire::status::Failure;
 
 use crate::backup::placement::BackupRegistry;
@@ -35,6 +35,7 @@ use crate::protocol::fencing::{self, IdentityProbe, PeerFencing};
 use crate::protocol::out_of_band::OutOfBandSender;
 use crate::protocol::packet::{Packet, StateHashSample};
 use crate::status::{GroupStatus, Leadership};
+use crate::watermarks::{KnownWatermarks, reach};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GroupPhase {
@@ -51,6 +52,8 @@ pub(crate) enum DriverInput<R> {
     Propose(Proposal<R>),
     /// A backup asks for the entries after its end.
     ReadLog(LogCursor, oneshot::Sender<GroupReply>),
+    /// See [`Group::outline`](crate::Group::outline).
+    Outline(fn(&[u8]) -> bool, oneshot::Sender<Option<LogOutline>>),
     Packet(Box<Packet>),
     Change(MembershipChange, ChangeReply),
     Transfer(u64, ChangeReply),
@@ -87,8 +90,8 @@ pub(crate) type PinReply = oneshot::Sender<Result<PinnedCheckpoint, SnapshotErro
 /// The number of this replica's most recent state hashes that are kept for comparison with peers.
 const HASH_SAMPLES_MAX: usize = 4;
 
-/// How long a conflicting watermark stops the group, in nanoseconds. A node repeats its watermarks
-/// every two seconds, so the group resumes automatically once the offending disk is removed.
+/// How long a leader rejects requests after it was shown a conflicting watermark, in nanoseconds.
+/// That covers the time until it has stepped down. Its evidence then keeps it from leading.
 const CONFLICT_NS: u64 = 10_000_000_000;
 
 /// A received snapshot to install, with its `MsgSnapshot`.
@@ -138,6 +141,7 @@ pub(crate) struct GroupShared {
     pub(crate) tables: &'static [Table],
     /// See [`StateMachine::HISTORY`](crate::StateMachine::HISTORY).
     pub(crate) history: Option<Table>,
+    pub(crate) watermarks: Arc<KnownWatermarks>,
     /// The watermarks of its own node that this replica lacks, while it knows no leader.
     pub(crate) missing_watermarks: Mutex<Vec<String>>,
     /// For each node, its watermarks that are not in the history, and when that report expires.
@@ -253,6 +257,7 @@ impl GroupShared {
             disk: Arc::clone(&config.disk),
             tables,
             history,
+            watermarks: config.watermarks.clone().unwrap_or_default(),
             missing_watermarks: Mutex::default(),
             conflicts: Mutex::default(),
             may_have_conflicts: AtomicBool::new(false),
@@ -296,6 +301,22 @@ impl GroupShared {
             let value = self.history.map(|table| view.get(table, row_key)).transpose()?;
             Ok(value.flatten().and_then(|value| history::index_of(&value)))
         })
+    }
+
+    /// Keeps the furthest of the committed positions that this replica lacks as evidence. `own` is
+    /// a position of its own history.
+    pub(crate) fn keep_evidence(
+        &self,
+        own: LogPosition,
+        lacked: impl Iterator<Item = LogPosition>,
+    ) {
+        // An empty replica has lost nothing. Another first era comes from an abandoned attempt to
+        // found the group, whose replicas are about to be removed.
+        let proves_loss =
+            |it: &LogPosition| !own.is_none() && (it.era == own.era || it.era.floor > 0);
+        if let Some(position) = lacked.filter(proves_loss).max_by_key(reach) {
+            self.watermarks.set_evidence(&self.disk.name(), position);
+        }
     }
 
     /// Records which watermarks of a node are not in the history. `node` is empty on a single

@@ -45,7 +45,7 @@ pub(crate) mod recovery;
 pub(crate) mod reply;
 pub(crate) mod schema;
 pub(crate) mod snapshots;
-mod summary;
+pub(crate) mod summary;
 pub(crate) mod work;
 
 #[cfg(test)]

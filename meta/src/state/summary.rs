@@ -47,6 +47,48 @@ pub(crate) fn describe(command: &[u8]) -> CommandSummary {
     }
 }
 
+/// Returns whether a logged command is bookkeeping that the store does on its own or before it
+/// acknowledges a request. Diverged metadata that differs only by such commands is discarded
+/// without asking the operator, so a command that is not listed counts as a change.
+pub(crate) fn is_routine(command: &[u8]) -> bool {
+    Command::decode(command).is_some_and(|(_, command)| {
+        matches!(
+            command,
+            Command::OpenSession(_)
+                | Command::EndSession(_)
+                | Command::AddLease(_)
+                | Command::EndLeases(_)
+                | Command::DropLeases(_)
+                | Command::TakeLoan(_)
+                | Command::ExpireLoans(_)
+                | Command::StageBlocks(_)
+                | Command::ReleaseBlocks(_)
+                | Command::WorkOff(_)
+                | Command::BeginHandover(_)
+                | Command::FinishHandover(_)
+                | Command::ExpireUploads(_)
+                | Command::RetireContainer(_)
+                | Command::FreeOrphans(_)
+                | Command::NoteReconciliation(_)
+                | Command::NoteLifecycle(_)
+                | Command::RunSchedule(_)
+                | Command::NoteKeyUse(_)
+                | Command::NoteAlerts(_)
+                | Command::AdvanceCursor(_)
+                | Command::KeepWatch(_)
+                | Command::TrimWatch(_)
+                | Command::LimitJournal(_)
+                | Command::NoteOmGroup(_)
+                | Command::NoteUsedElsewhere(_)
+                | Command::CopySharedRow(_)
+                | Command::FinishCopy(_)
+                | Command::EndReservations(_)
+                // Each node has a copy of root's credentials, and registers the newest again.
+                | Command::SetRootKey(_)
+        )
+    })
+}
+
 fn change_of(command: Command) -> Option<String> {
     Some(match command {
         Command::CommitKey(body) => format!("write of s3://{}/{}", body.bucket.name, body.key),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use anyhow::bail;
 use consensus::KnownWatermarks;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::clock::UnixMs;
 use wire::cluster::recovery::{CommitWatermark, GroupWatermark, NodeSurvey, WatermarkVerdict};
@@ -49,6 +50,8 @@ pub(crate) struct Acceptances {
 pub(crate) struct NodeWatermarks {
     /// Shared with the local replicas of each group.
     known: Mutex<BTreeMap<Group, Arc<KnownWatermarks>>>,
+    /// Signals that there may be evidence of a rollback that the disks have not stored.
+    pub(crate) new_evidence: Arc<Notify>,
     /// The newest position of each group in the watermarks of the node's disks.
     pub(crate) newest: Mutex<CommitWatermark>,
     pub(crate) accepted: Mutex<Acceptances>,
@@ -114,16 +117,20 @@ impl NodeWatermarks {
 
     /// Returns the positions of a group that the node knows.
     pub(crate) fn known(&self, group: Group) -> Arc<KnownWatermarks> {
-        self.known.lock().entry(group).or_default().clone()
+        let create = || Arc::new(KnownWatermarks::new(self.new_evidence.clone()));
+        self.known.lock().entry(group).or_insert_with(create).clone()
     }
 
     /// Records the positions of a disk's watermark, replicas and backups, and invalidates all
     /// acceptances.
     pub(crate) fn record_inventory(&self, path: &Path, inventory: &MetadataInventory) {
-        inventory
-            .watermark
-            .as_ref()
-            .inspect(|watermark| self.record(&path.display().to_string(), watermark));
+        if let Some(watermark) = &inventory.watermark {
+            let name = path.display().to_string();
+            self.record(&name, watermark);
+            for (group, recorded) in groups_in(watermark) {
+                self.known(group).set_evidence(&name, recorded.replaced);
+            }
+        }
         for replica in &inventory.replicas {
             let dir = replica_dir(path, replica.group, replica.number).display().to_string();
             let position = replica.summary.map(|it| it.applied.position).unwrap_or_default();
@@ -151,7 +158,7 @@ impl NodeWatermarks {
     }
 
     /// Passes the watermarks of other nodes to the local replicas, so that an outdated one cannot
-    /// lead.
+    /// lead. Those of a node that no longer responds are kept.
     pub(crate) fn learn(&self, surveys: &BTreeMap<HostPort, NodeSurvey>) {
         for group in Group::possible() {
             let of_node = |survey: &NodeSurvey| {
@@ -164,7 +171,9 @@ impl NodeWatermarks {
                     watermarks.map(|(name, at)| (format!("{}:{name}", survey.node), *at)),
                 )
             };
-            self.known(group).set_remote(surveys.values().flat_map(of_node).collect());
+            for (address, survey) in surveys {
+                self.known(group).set_remote(address.as_str(), of_node(survey));
+            }
         }
     }
 
@@ -200,7 +209,9 @@ pub(crate) fn recovered_separately(
 ) -> Option<String> {
     let floor_of = |watermark: &CommitWatermark| watermark.of(Group::OM.name()).position.era.floor;
     let floor = watermarks.values().map(floor_of).max()?;
-    let (new, old): (Vec<_>, Vec<_>) = watermarks.iter().partition(|(_, it)| floor_of(it) == floor);
+    // A new disk may hold only evidence.
+    let dated = watermarks.iter().filter(|(_, it)| !it.of(Group::OM.name()).position.is_none());
+    let (new, old): (Vec<_>, Vec<_>) = dated.partition(|(_, it)| floor_of(it) == floor);
     let is_record_old =
         mount_record.is_some_and(|mount_record| floor_of(&mount_record.watermark) < floor);
     (old.len() + usize::from(is_record_old) > new.len())

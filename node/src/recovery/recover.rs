@@ -50,6 +50,7 @@
 //! * No source is deleted, but the chosen state file may be moved into the new voter. After a crash
 //!   at any step, the next assessment finds everything that this one used.
 
+mod diverged;
 mod execute;
 mod report;
 mod sources;
@@ -66,6 +67,7 @@ use wire::cluster::recovery::{CommitWatermark, LogPosition, NamedPosition};
 use wire::host::HostPort;
 use wire::ids::OmGroupId;
 
+pub(super) use self::diverged::take_over;
 use self::sources::{LocalDisks, Remote};
 use crate::config::{Config, Group};
 use crate::disks::watermarks::recovered_separately;
@@ -181,7 +183,7 @@ impl Recovery {
             );
         }
         if recovery.is_needed() {
-            recovery.reject_if_better_elsewhere()?;
+            recovery.reject_if_better_elsewhere().await?;
             recovery.check_space().await?;
         }
         Ok(recovery)
@@ -338,12 +340,13 @@ impl Recovery {
 
     /// Fails if a voter on another node has entries that this node lacks. OM is compared first,
     /// because SCM can rebuild lost state from the datanodes.
-    fn reject_if_better_elsewhere(&self) -> anyhow::Result<()> {
+    async fn reject_if_better_elsewhere(&self) -> anyhow::Result<()> {
         let Some(remote) = self.remote.as_ref().filter(|_| !self.options.is_only) else {
             return Ok(());
         };
         let own = self.groups.iter().map(|it| it.end().rank()).collect::<Vec<_>>();
-        for survey in remote.surveys.values() {
+        let diverged = self.check_diverged(remote).await?;
+        for survey in remote.surveys.values().filter(|it| !diverged.contains(&it.node)) {
             let best = self.groups.iter().map(|assessment| {
                 let ranks = survey.of(assessment.group.name()).replicas.iter().map(|info| {
                     (info.recovery.era_floor, info.recovery.log_last_term, info.log_last_index)

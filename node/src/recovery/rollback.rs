@@ -29,7 +29,17 @@
 //! 3. Otherwise the group was rolled back. It stops serving, and the node keeps its watermarks.
 //!    After any failed round, the node also collects the watermarks of other nodes. A replica whose
 //!    log lacks a position in one of them does not campaign, so an up-to-date voter wins the
-//!    election if there is one.
+//!    election if there is one. If the others have elected a leader in the meantime, their
+//!    histories have diverged, which `divergence` resolves.
+//!
+//! # Evidence
+//!
+//! The disk that proves a rollback may be switched off, wiped or removed. So the position that a
+//! replica lacks is copied into the watermark files of the replica's node, as *evidence*. From then
+//! on it counts as one of that node's own watermarks, also after a restart. It is dropped only when
+//! a leader accepts it: one that has the entry, or one that a recovery has created.
+//!
+//! # Groups and recovery
 //!
 //! SCM and OM group 0 are recovered together, so watermarks count as accepted only if both accept
 //! them. Every other OM group is checked independently, and one that is down does not block the
@@ -71,6 +81,8 @@ use wire::status::{Failure, Status};
 use wire::storage::reconcile::{HoldDeletion, ReconcileContainers};
 
 use super::automatic_backups::AutomaticBackups;
+use super::divergence;
+use crate::cluster::peers::NodeSurveys;
 use crate::config::Group;
 use crate::context::{GroupLeader, NodeContext, failure_of};
 use crate::disks::blocking::on_disk;
@@ -128,6 +140,8 @@ impl RollbackGuard {
         let (begun, watermarks, groups) =
             (Instant::now(), &self.node.watermarks, group.of_same_era());
         let disks = watermarks.accepted.lock().disks;
+        let evidence =
+            Vec::from_iter(groups.iter().flat_map(|it| watermarks.known(*it).evidence()));
         let late = |_| Err(Failure::new(Status::Retry, "no leader has responded"));
         let verdicts = timeout(limit, self.fetch_verdicts(&groups)).await.unwrap_or_else(late);
 
@@ -146,8 +160,10 @@ impl RollbackGuard {
                 .map(|_| mount_record.path.display().to_string());
             verdict.late.iter().chain(&mount_record).for_each(|name| known.remove(name));
             if !self.may_have_old_voter(group, &verdict) {
-                known.set_remote(Vec::new());
+                known.clear_remote();
             }
+            known.clear_evidence(&evidence);
+            known.set_suspended(Vec::new());
             if group == Group::Scm {
                 accepted.parity = Some(verdict.parity);
             }
@@ -324,6 +340,19 @@ impl RollbackGuard {
         outcome
     }
 
+    /// Collects the watermarks of the other nodes while the groups of `om`'s era do not serve, and
+    /// checks whether their replicas have diverged.
+    async fn investigate(self: Arc<Self>, om: Group) {
+        let surveys = match &self.node.links.nodes {
+            Some(nodes) => nodes.survey().await,
+            None => NodeSurveys::new(),
+        };
+        self.node.watermarks.learn(&surveys);
+        // A disk may have returned, or a group may have turned out to be founded.
+        self.node.watermarks.new_evidence.notify_one();
+        divergence::resolve(&self.node, &self.replicas, om, &surveys).await;
+    }
+
     pub(crate) async fn write_mount_record(&self, watermark: &CommitWatermark) {
         // Keep the absent disks listed while a group has yet to accept the old record's watermark.
         let old = self.node.watermarks.counted_mount_record.lock().clone();
@@ -335,16 +364,48 @@ impl RollbackGuard {
         mount_record::write(&self.node.config, disks, absent, watermark).await;
     }
 
-    /// Merges `watermark` into the watermark of each working disk. Returns whether all writes
-    /// succeeded.
+    /// Stores new evidence as soon as a replica has found it. Never returns.
+    pub(crate) async fn watch_evidence(self: Arc<Self>) {
+        loop {
+            self.node.watermarks.new_evidence.notified().await;
+            while !self.save_evidence().await {
+                sleep(SHORT_TIMEOUT).await;
+            }
+        }
+    }
+
+    /// Writes the evidence to each working disk, if there is any. Returns whether all have it.
+    pub(crate) async fn save_evidence(self: &Arc<Self>) -> bool {
+        let has_none = |group: &Group| self.node.watermarks.known(*group).evidence().is_empty();
+        let unchanged =
+            CommitWatermark { cluster: self.node.keys.key.id, ..CommitWatermark::default() };
+        self.recorded_groups().iter().all(has_none)
+            || timeout(ROUND_TIMEOUT, self.write_watermarks(&unchanged)).await == Ok(true)
+    }
+
+    /// Returns the groups that may appear in a watermark.
+    fn recorded_groups(&self) -> Vec<Group> {
+        Group::ALL.into_iter().chain(self.founded_groups()).collect()
+    }
+
+    /// Merges `watermark` and the evidence into the watermark of each working disk. Returns whether
+    /// all writes succeeded.
     pub(crate) async fn write_watermarks(self: &Arc<Self>, watermark: &CommitWatermark) -> bool {
+        let groups = self.recorded_groups();
         let write = |disk: Arc<Disk>| {
-            let (guard, watermark) = (self.clone(), watermark.clone());
+            let (guard, watermark, groups) = (self.clone(), watermark.clone(), groups.clone());
             // The write continues even if the caller times out.
             task::spawn(async move {
                 let Ok(mut written) = disk.watermark.clone().try_lock_owned() else { return false };
                 let old = written.clone().unwrap_or_default();
-                let watermark = old.updated(&watermark);
+                let mut watermark = old.updated(&watermark);
+                for group in groups {
+                    let known = guard.node.watermarks.known(group);
+                    if let Some(position) = known.evidence_for(&disk.path) {
+                        let name = group.name().to_owned();
+                        watermark.groups.entry(name).or_default().replaced = position;
+                    }
+                }
                 let is_kept = !needs_write(&old, &watermark);
                 let target = disk.clone();
                 let write = move || {
@@ -393,9 +454,9 @@ impl RollbackGuard {
     }
 }
 
-/// Returns whether a disk's watermark `old` must be replaced by `new`: if a committed log position
-/// or the clean-shutdown flag has changed. A newer timestamp alone is no reason, because an idle
-/// node must not write to its disks.
+/// Returns whether a disk's watermark `old` must be replaced by `new`: if a committed log position,
+/// the evidence or the clean-shutdown flag has changed. A newer timestamp alone is no reason,
+/// because an idle node must not write to its disks.
 ///
 /// It is also replaced if OM's *lock clock*, which expires object locks, lags the wall clock by a
 /// different amount. The lag arises when the wall clock jumps ahead. An OM replica with peers
@@ -404,7 +465,12 @@ fn needs_write(old: &CommitWatermark, new: &CommitWatermark) -> bool {
     let has_lock_lag_changed = groups_in(new).any(|(group, recorded)| {
         group != Group::Scm && !recorded.has_lock_lag_of(&old.of(group.name()))
     });
-    !old.has_positions_of(new) || old.is_final != new.is_final || has_lock_lag_changed
+    let has_evidence_changed =
+        groups_in(new).any(|(group, it)| it.replaced != old.of(group.name()).replaced);
+    !old.has_positions_of(new)
+        || old.is_final != new.is_final
+        || has_lock_lag_changed
+        || has_evidence_changed
 }
 
 /// The worker that runs the rounds.
@@ -422,17 +488,14 @@ impl Worker for WatermarkWorker {
         guard.node.wait_until_started().await;
         // `status` already reports a group that has no leader or has stopped.
         let is_accepted = guard.update_watermarks(false).await.is_ok();
-        let is_own_and_down = |it| {
-            !guard.replicas.of(it).is_empty() && guard.node.watermarks.acceptance(it).is_none()
+        let is_own_and_down = |it: &Group| {
+            !guard.replicas.of(*it).is_empty() && guard.node.watermarks.acceptance(*it).is_none()
         };
-        match guard.node.links.nodes.clone() {
-            Some(nodes) if !is_accepted => guard.node.watermarks.learn(&nodes.survey().await),
+        if !is_accepted {
+            guard.clone().investigate(Group::OM).await;
+        } else if let Some(group) = guard.founded_groups().into_iter().find(is_own_and_down) {
             // That group's nodes may be unreachable, which must not delay the next round.
-            Some(nodes) if guard.founded_groups().into_iter().any(is_own_and_down) => {
-                let own = guard.clone();
-                guard.node.spawn(async move { own.node.watermarks.learn(&nodes.survey().await) });
-            }
-            _ => {}
+            guard.node.spawn(guard.clone().investigate(group));
         }
         Ok(Progress::done(is_accepted.into()))
     }
@@ -538,8 +601,11 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_or_a_shutdown_writes_the_watermark() {
+    fn a_commit_evidence_or_a_shutdown_writes_the_watermark() {
         let old = watermark("om", 10, 0);
+        let mut with_evidence = old.clone();
+        with_evidence.groups.get_mut("om").unwrap().replaced.index = 7;
+        assert!(needs_write(&old, &with_evidence) && needs_write(&with_evidence, &old));
         assert!(needs_write(&old, &CommitWatermark { is_final: true, ..old.clone() }));
 
         let mut new = old.clone();

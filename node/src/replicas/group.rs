@@ -28,6 +28,7 @@ use rpc::service::{CallError, OmService, ScmService, call_om, call_scm};
 use tokio::time::timeout;
 use wire::cluster::group::{GetGroup, GroupInfo, Member, MembershipChange};
 use wire::cluster::peer::{Lane, PeerEndpoint, PeerTransport, SnapshotStream};
+use wire::cluster::recovery::LogOutline;
 use wire::cluster::upgrade::FeatureLevel;
 use wire::host::HostPort;
 use wire::om::{FOUNDING_RAFT_IDS, OmReply, OmRequest};
@@ -45,6 +46,9 @@ const TRANSFER_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a replica or a leader may take for a call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a replica may take to summarize its log.
+const OUTLINE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The stop reason of a replica whose directory has no identity file.
 pub(crate) const INCOMPLETE: &str = "its directory is incomplete";
@@ -129,6 +133,14 @@ impl Replica {
             Service::Om(om) => om.group_info(),
             Service::Scm(scm) => scm.group_info(),
         })
+    }
+
+    /// Summarizes this replica's history, if it is running.
+    async fn outline(&self) -> Option<LogOutline> {
+        match &self.running()?.service {
+            Service::Om(om) => om.outline().await,
+            Service::Scm(scm) => scm.outline().await,
+        }
     }
 
     fn running(&self) -> Option<&OpenReplica> {
@@ -281,6 +293,12 @@ impl Voters {
             Group::Om(_) => timeout(CALL_TIMEOUT, call_om(self, GetGroup {})).await??,
             Group::Scm => timeout(CALL_TIMEOUT, call_scm(self, GetGroup {})).await??,
         })
+    }
+
+    /// Returns the outlines of the replicas that respond in time.
+    pub(crate) async fn outlines(&self) -> Vec<LogOutline> {
+        let ask = async |it: Arc<Replica>| timeout(OUTLINE_TIMEOUT, it.outline()).await.ok()?;
+        join_all(self.all().into_values().map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Returns whether a replica leads.

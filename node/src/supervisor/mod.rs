@@ -169,6 +169,7 @@ impl Supervisor {
         self.voters.start_controllers();
         if mount_record::keeps_data(&node.config) {
             node.start_worker(&self.guard, WatermarkWorker);
+            node.spawn(self.guard.clone().watch_evidence());
         }
     }
 
@@ -192,6 +193,7 @@ impl Supervisor {
     pub(crate) async fn stop(self: &Arc<Self>) {
         self.voters.stop();
         self.node.stop_tasks().await;
+        self.guard.save_evidence().await;
         let is_accepted = self.node.watermarks.were_accepted()
             && self.guard.update_watermarks(true).await.is_ok();
         let limit = if is_accepted { SHORT_TIMEOUT } else { Duration::ZERO };

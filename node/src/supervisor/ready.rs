@@ -1,6 +1,7 @@
 //! Waits until a node can serve, or fails its startup with advice for the operator.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,9 +15,11 @@ use wire::host::HostPort;
 
 use super::Supervisor;
 use crate::cluster::address_refresh::voters_of;
+use crate::cluster::peers::NodeSurveys;
 use crate::config::Group;
 use crate::disks::disk::{Disk, POLL_INTERVAL};
 use crate::disks::only_copy;
+use crate::recovery::divergence::{self, Resolution};
 use crate::replicas::group::Replica;
 use crate::voters::VOTERS;
 
@@ -27,6 +30,10 @@ const DATANODES_TIMEOUT: Duration = Duration::from_secs(15);
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the leader is polled while a voter catches up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(500);
+/// How often startup checks for diverged replicas while a group has no leader.
+const DIVERGENCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a start that is about to fail waits for the other group of an era to stop or to settle.
+const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Supervisor {
     /// Waits until the node can accept writes and, if it has several disks, can survive losing one.
@@ -131,12 +138,40 @@ impl Supervisor {
         self.wait_for_any_datanode().await
     }
 
+    /// On a node without peers, waits until both groups have a leader. If their replicas have
+    /// diverged and one has every change, the process restarts to continue with that one.
+    async fn wait_for_leaders(&self) -> anyhow::Result<()> {
+        let elections = async {
+            for group in self.node.config.groups() {
+                self.replicas.wait_for_leader(self.replicas.of(group)).await?;
+            }
+            anyhow::Ok(())
+        };
+        let (mut elections, no_peers) = (pin!(elections), NodeSurveys::new());
+        let resolve =
+            async || divergence::resolve(&self.node, &self.replicas, Group::OM, &no_peers).await;
+        let outcome = loop {
+            match timeout(DIVERGENCE_INTERVAL, &mut elections).await {
+                Ok(outcome) => break outcome,
+                Err(_) => _ = resolve().await,
+            }
+        };
+
+        if outcome.is_err() {
+            // The next start must be refused too, even without the disk that proves the rollback.
+            self.guard.save_evidence().await;
+            let deadline = Instant::now() + DIVERGENCE_TIMEOUT;
+            while resolve().await == Resolution::Pending && Instant::now() < deadline {
+                sleep(DIVERGENCE_INTERVAL).await;
+            }
+        }
+        outcome
+    }
+
     /// On a node without peers, waits until both groups have a leader and voters on enough disks.
     async fn wait_for_own_voters(&self, readiness: &Readiness) -> anyhow::Result<()> {
         readiness.wait_for("a majority of the disks with metadata");
-        for group in self.node.config.groups() {
-            self.replicas.wait_for_leader(self.replicas.of(group)).await?;
-        }
+        self.wait_for_leaders().await?;
 
         // An existing store may have much to copy, so it does not wait for five voters.
         readiness.wait_for("copies of the metadata on other disks");

@@ -65,6 +65,11 @@ impl NodeService for NodeEndpoint {
                     }
                     NodeReply::FenceNode(())
                 }
+                NodeRequest::OutlineLogs(request) => {
+                    let unknown = || Failure::new(Status::NotFound, "no such group");
+                    let group = Group::named(&request.group).ok_or_else(unknown)?;
+                    NodeReply::OutlineLogs(supervisor.replicas.of(group).outlines().await)
+                }
                 NodeRequest::GetKeyState(_) => {
                     NodeReply::GetKeyState(supervisor.node.keys.identity().state())
                 }

@@ -68,6 +68,7 @@ mod log_scrub;
 mod member_status;
 mod membership;
 mod outbox;
+mod outline;
 mod packets;
 mod partition;
 mod pending;
@@ -270,6 +271,11 @@ impl<R: Send + 'static> Driver<R> {
             DriverInput::ReadLog(after, reply) => {
                 let _ = reply.send(retention::read_for_backup(&self.context, after));
             }
+            DriverInput::Outline(is_routine, reply) => {
+                let is_stable = self.installing.is_none() && !is_closing;
+                let outline = is_stable.then(|| outline::outline(&self.context, is_routine).ok());
+                let _ = reply.send(outline.flatten());
+            }
             // Raft must get no message while a Ready is outstanding. The sender will retry.
             DriverInput::Packet(_) if self.installing.is_some() => {}
             DriverInput::Packet(packet) if !is_closing => self.receive(*packet),
@@ -459,6 +465,11 @@ impl<R: Send + 'static> Driver<R> {
     /// Steps down if the node has learned of an entry that this leader lacks.
     fn check_watermarks(&mut self) {
         if self.watermarks.must_step_down(&self.context) {
+            // Pass on the evidence, or the followers could elect a leader that lacks the entry too.
+            let (me, members) = (self.context.node.raft.id, &self.context.membership.members);
+            for peer in members.keys().filter(|id| **id != me) {
+                self.context.peer(*peer).inspect(|peer| self.packets().send_watermarks(peer));
+            }
             self.context.node.raft.become_follower(self.context.node.raft.term, 0);
             self.observe_raft_state();
         }
@@ -482,6 +493,11 @@ impl<R: Send + 'static> Driver<R> {
 
         if watermarks::drop_unaccepted(&self.context, &head, &mut messages) {
             self.packets().send_watermarks(&head.from);
+        }
+        if let Some(shown) = &head.watermarks
+            && self.context.leader_hint() == Some(from)
+        {
+            watermarks::keep_evidence_of_leader(&self.context, shown);
         }
         if let Some(shown) = &head.watermarks
             && self.watermarks.is_awaiting(&self.context, from, head.run_id)

@@ -28,13 +28,18 @@
 //! `accepted_run_id`. A restarted follower may have been rolled back, so the leader also resets its
 //! match index for that follower and finds out again where their logs match.
 //!
+//! A replica that lacks an entry and has no leader keeps that position as *evidence*, which its
+//! node stores durably (see `watermarks`). A leader that steps down also sends it to its followers.
+//! So the replicas stay blocked when the node that proved the loss is gone. Evidence is a committed
+//! position like any other, so it never blocks a replica that has every entry.
+//!
 //! `group::serve` handles the case in which all voters were rolled back.
 
 use std::collections::BTreeMap;
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
-use wire::cluster::recovery::LogPosition;
+use wire::cluster::recovery::{LogPosition, NamedPosition};
 
 use super::context::DriverContext;
 use crate::history::{self, HistoryMatch};
@@ -133,13 +138,35 @@ fn has(context: &DriverContext, shown: LogPosition) -> bool {
         || !matches!(context.shared.match_history(shown), Ok(HistoryMatch::Foreign))
 }
 
-/// Returns the names of the known watermarks that this replica lacks.
+/// Returns the known watermarks that this replica lacks.
+fn lacked_watermarks(context: &DriverContext) -> Vec<NamedPosition> {
+    let mut known = context.config.watermarks.all();
+    known.retain(|(_, position)| !wire::planted::old_voter_leads() && !has(context, *position));
+    known
+}
+
+/// Returns the names of the watermarks that keep this replica from leading.
 fn missing_watermarks(context: &DriverContext) -> Vec<String> {
-    if wire::planted::old_voter_leads() {
-        return Vec::new();
+    names_of(context, lacked_watermarks(context))
+}
+
+fn names_of(context: &DriverContext, lacked: Vec<NamedPosition>) -> Vec<String> {
+    if lacked.is_empty() {
+        return context.config.watermarks.suspended_for();
     }
-    let known = context.config.watermarks.all().into_iter();
-    known.filter(|(_, position)| !has(context, *position)).map(|(name, _)| name).collect()
+    lacked.into_iter().map(|(name, _)| name).collect()
+}
+
+fn keep_evidence(context: &DriverContext, lacked: impl Iterator<Item = LogPosition>) {
+    let (log, applied) = (context.log(), context.shared.status.lock().position);
+    context.shared.keep_evidence(position_in_log(log, applied, log.last_index()), lacked);
+}
+
+/// Keeps evidence of what this replica lacks among the positions that its leader has sent.
+pub(super) fn keep_evidence_of_leader(context: &DriverContext, shown: &[LogPosition]) {
+    let kept = context.config.watermarks.evidence();
+    let positions = shown.iter().copied().chain(kept);
+    keep_evidence(context, positions.filter(|position| !has(context, *position)));
 }
 
 pub(super) fn may_campaign(context: &DriverContext) -> bool {
@@ -147,11 +174,15 @@ pub(super) fn may_campaign(context: &DriverContext) -> bool {
         && missing_watermarks(context).is_empty()
 }
 
-/// Publishes the watermarks that this replica lacks, while there is no leader.
+/// Publishes the watermarks that this replica lacks and keeps evidence, while there is no leader.
 pub(super) fn publish_lacking(context: &DriverContext) {
-    let has_leader = context.leader_hint().is_some();
-    *context.shared.missing_watermarks.lock() =
-        if has_leader { Vec::new() } else { missing_watermarks(context) };
+    if context.leader_hint().is_some() {
+        context.shared.missing_watermarks.lock().clear();
+        return;
+    }
+    let lacked = lacked_watermarks(context);
+    keep_evidence(context, lacked.iter().map(|(_, position)| *position));
+    *context.shared.missing_watermarks.lock() = names_of(context, lacked);
 }
 
 /// Returns the positions of the entries that a leader must have before this replica follows it.

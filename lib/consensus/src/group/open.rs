@@ -264,7 +264,7 @@ pub(super) fn start<M: StateMachine>(
     ));
     shared.alone.store(alone, Ordering::Release);
 
-    let watermarks = config.watermarks.clone().unwrap_or_default();
+    let watermarks = Arc::clone(&shared.watermarks);
     watermarks
         .set(&config.disk.name(), position_in_log(&log, progress.position, status.commit_index));
 

@@ -7,10 +7,10 @@
 //! the loss.
 //!
 //! So every two seconds, each node sends its watermarks to the leader. If the leader lacks one of
-//! those entries, and no disaster recovery has accepted that loss, the group rejects all reads and
-//! proposals while the node keeps sending that watermark. That keeps the group from serving stale
-//! metadata or deleting live blocks. Otherwise the reply identifies the newest entry, which the
-//! node records as its next watermark.
+//! those entries, and no disaster recovery has accepted that loss, it rejects all reads and
+//! proposals, keeps the position as evidence, and steps down (see `driver::watermarks`). That keeps
+//! the group from serving stale metadata or deleting live blocks. Otherwise the reply identifies
+//! the newest entry, which the node records as its next watermark.
 //!
 //! Invariant: before it compares watermarks, the leader confirms with a quorum that it still leads.
 //! A deposed leader may lack committed entries without any rollback, and would raise a false alarm.
@@ -26,7 +26,8 @@ use platform::database::scan::ScanSpeed;
 use serde_bytes::ByteBuf;
 use tokio::sync::oneshot;
 use wire::cluster::recovery::{
-    GroupReply, GroupRequest, LogCursor, LogPosition, VerifyWatermarks, WatermarkVerdict,
+    GroupReply, GroupRequest, LogCursor, LogOutline, LogPosition, VerifyWatermarks,
+    WatermarkVerdict,
 };
 use wire::status::{Failure, Status};
 
@@ -63,6 +64,15 @@ impl<M: StateMachine> GroupService for Group<M> {
 }
 
 impl<M: StateMachine> Group<M> {
+    /// Summarizes this replica's history. It needs no leader. `is_routine` returns whether a
+    /// command could be discarded without losing anything that a client or an operator asked for.
+    /// Returns `None` if the replica has stopped or cannot read its history.
+    pub async fn outline(&self, is_routine: fn(&[u8]) -> bool) -> Option<LogOutline> {
+        let (reply, outline) = oneshot::channel();
+        self.handle.inbox.send(DriverInput::Outline(is_routine, reply)).await.ok()?;
+        outline.await.ok()?
+    }
+
     fn match_history(&self, shown: LogPosition) -> Result<HistoryMatch, Failure> {
         let judged = self.handle.shared.match_history(shown);
         judged.map_err(|error| Failure::new(error.status(), error.to_string()))
@@ -97,6 +107,9 @@ impl<M: StateMachine> Group<M> {
             }
         }
         shared.record_conflicts(&shown.node, &verdict.foreign);
+        let lacked = shown.watermarks.iter().filter(|(name, _)| verdict.foreign.contains(name));
+        shared.keep_evidence(status.position, lacked.map(|(_, position)| *position));
+
         // Issue no watermarks from rolled-back metadata. If the correct metadata returned, it would
         // lack their entries and look rolled back itself.
         if verdict.foreign.is_empty() && !shared.conflicts().is_empty() {

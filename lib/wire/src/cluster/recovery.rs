@@ -99,8 +99,8 @@ pub struct GroupWatermark {
     pub time_ms: UnixMs,
     /// For an OM group, the time against which object locks were evaluated at that point.
     pub lock_ms: UnixMs,
-    /// The newest position that a recovery discarded. It is kept until the recovered group's leader
-    /// has accepted the watermark.
+    /// A committed position that the metadata lacked: the evidence of a rollback, or the newest
+    /// position that a recovery discarded. It is kept until a leader has accepted it.
     pub replaced: LogPosition,
 }
 
@@ -161,6 +161,35 @@ impl CommitWatermark {
             }
         }
         watermark
+    }
+}
+
+/// A summary of a replica's history, including the entries that it does not know to be committed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogOutline {
+    /// The replica.
+    pub raft_id: u64,
+    /// The term and the index of the last entry in its log.
+    pub last_entry: (u64, u64),
+    /// The last position in its log.
+    pub end: LogPosition,
+    /// The entries after this one change nothing that a client or an operator has asked for. Its
+    /// term is not meaningful.
+    pub last_change: LogPosition,
+    /// The id of each leader, with the index of that leader's last entry.
+    pub leaders: Vec<(u64, u64)>,
+    /// The ids of the eras that a recovery has superseded.
+    pub superseded: Vec<u64>,
+}
+
+impl LogOutline {
+    /// Returns whether the replica has the entry, or a recovery has accepted its loss.
+    pub fn contains(&self, position: LogPosition) -> bool {
+        let is_in =
+            |(leader, last): &(u64, u64)| *leader == position.leader && position.index <= *last;
+        position.is_none()
+            || self.leaders.iter().any(is_in)
+            || self.superseded.contains(&position.era.id)
     }
 }
 
@@ -312,6 +341,7 @@ service_calls! {
     once AdvanceKey => (),
     read GetRecentLog => Vec<LogEntry>,
     read GetSettings => Vec<Setting>,
+    read OutlineLogs => Vec<LogOutline>,
 }
 
 /// Asks a node which replicas, backups and watermarks of the metadata it has.
@@ -360,6 +390,13 @@ pub struct GroupHoldings {
     pub backups: Vec<(String, LogPosition, UnixMs)>,
     /// Whether nothing on the node shows that the group has ever had an election.
     pub is_unused: bool,
+}
+
+/// Requests the outline of each running replica that a node has of a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutlineLogs {
+    /// The group's name.
+    pub group: String,
 }
 
 /// Makes a node write a recovery's watermark to its disks, and stop its Raft replicas from before

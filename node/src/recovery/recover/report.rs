@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use jiff::Timestamp;
 use wire::clock::UnixMs;
+use wire::cluster::recovery::LogPosition;
 
 use super::{GroupAssessment, Recovery};
 use crate::config::Group;
@@ -154,7 +155,13 @@ impl Recovery {
                     .filter(|it| *it > 0 && known.era == om.end().era);
                 let count =
                     count.map_or("Later".to_owned(), |count| format!("At least {count} later"));
-                format!("{count} log entries are lost{until}. {name} knows of them.\n")
+                let mut text =
+                    format!("{count} log entries are lost{until}. {name} knows of them.\n");
+                if self.is_known_only_by_evidence(om.group, *known) {
+                    text += "The disk that reported them is absent or was wiped. If it still \
+                             works, start it first: it may have a backup with these entries.\n";
+                }
+                text
             }
         };
         if !changes.is_empty() {
@@ -165,6 +172,13 @@ impl Recovery {
             text += "  and more, which are not listed\n";
         }
         text
+    }
+
+    /// Returns whether the disks that are here have only copied a position from another disk.
+    fn is_known_only_by_evidence(&self, group: Group, known: LogPosition) -> bool {
+        let all = Vec::from_iter(self.watermarks().into_iter().map(|(_, it)| it.of(group.name())));
+        let is_as_new = |at: LogPosition| at.leader == known.leader && at.index >= known.index;
+        all.iter().any(|it| it.replaced == known) && !all.iter().any(|it| is_as_new(it.position))
     }
 
     pub(super) fn absent_text(&self) -> String {

@@ -56,7 +56,7 @@ impl VoterController {
         self.interval = if self.is_founding { BUSY_CHECK_INTERVAL } else { CHECK_INTERVAL };
         if self.is_founding {
             // Other nodes may have reported log positions of an abandoned attempt.
-            manager.node.watermarks.known(group).set_remote(Vec::new());
+            manager.node.watermarks.known(group).clear_remote();
         }
 
         let replicas = self.voters.all();

@@ -10,7 +10,7 @@
 
 use consensus::{GroupService, Priority};
 use store::{Rows, StoreError};
-use wire::cluster::recovery::{GroupReply, GroupRequest, OmEra};
+use wire::cluster::recovery::{GroupReply, GroupRequest, LogOutline, OmEra};
 use wire::ids::DatanodeId;
 use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport};
 use wire::status::Failure;
@@ -25,7 +25,29 @@ use crate::state::{is_unconfirmed, last_restore, om_era, policy};
 /// Maximum number of replicas in a command. Each takes a few rows.
 const COMMAND_REPLICAS_MAX: usize = 64;
 
+/// Returns whether a logged command is not an operator's. A recovery can discard the others,
+/// because it rebuilds what they record from the datanodes.
+fn is_routine(command: &[u8]) -> bool {
+    Command::decode(command).is_ok_and(|command| {
+        !matches!(
+            command,
+            Command::SetDatanode(_)
+                | Command::ForgetDatanode(_)
+                | Command::RemoveNode(_)
+                | Command::PauseWorker(_)
+                | Command::ConfirmRestore
+                | Command::SetFailureDomain(_)
+                | Command::SetCoding(_)
+        )
+    })
+}
+
 impl Scm {
+    /// Summarizes this replica's history. See [`consensus::Group::outline`].
+    pub async fn outline(&self) -> Option<LogOutline> {
+        self.group.outline(is_routine).await
+    }
+
     /// Serves a node's request about rollback detection watermarks or backups. The erasure code
     /// determines how many are needed.
     pub(crate) async fn serve_group(

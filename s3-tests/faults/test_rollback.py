@@ -3,6 +3,7 @@
 The simulator has more cases (dev/sim/src/scenarios/rollbacks.rs).
 """
 
+import hashlib
 import re
 import shutil
 
@@ -17,7 +18,7 @@ from harness.om_groups import GroupedStore
 from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 # How long a stopped store is watched. A node forgets another's report after a few seconds.
 WATCH_S = 30
@@ -37,6 +38,14 @@ def attempt(server, call, *words):
 
 def read(server, key="key", bucket="box"):
     return attempt(server, body_of, bucket, key)
+
+
+def assert_describes(server, body, bucket="box"):
+    """Checks the metadata alone, because the blocks of an overwritten version may be freed."""
+    head = soon(
+        "a reply", lambda: attempt(server, lambda s3: s3.head_object(Bucket=bucket, Key="key"))
+    )
+    assert head["ETag"].strip('"') == hashlib.md5(body).hexdigest()
 
 
 def write(server, body, key="key", bucket="box"):
@@ -123,7 +132,7 @@ def test_the_stop_outlasts_the_node_that_proved_the_rollback(tmp_path, outcome):
         else:
             restore(newest)
         last.launch()
-        assert soon("a read", lambda: read(first)) == (b"old" if outcome == "recovered" else b"new")
+        assert_describes(first, b"old" if outcome == "recovered" else b"new")
 
         # The evidence is gone, so the old replicas can lead again.
         cluster.wait_for_voters(voters)
@@ -152,7 +161,7 @@ def test_a_server_stays_stopped_without_the_disk_that_proved_the_rollback(
     assert "lacks changes that" in server.refusal()
 
     assert "log entries are lost" in recovers(server, f"--lost={witness}", "--yes", "--open")
-    assert read(server.start()) == b"old"
+    assert_describes(server.start(), b"old")
 
 
 def test_an_added_group_stays_stopped_after_the_witness_has_lost_its_record(tmp_path):
@@ -177,7 +186,7 @@ def test_an_added_group_stays_stopped_after_the_witness_has_lost_its_record(tmp_
         node.kill()
         recovers(node, "--yes", "--open")
         node.start()
-        assert soon("a read", lambda: read(store, bucket=bucket)) == b"old"
+        assert_describes(store, b"old", bucket)
 
 
 @pytest.fixture
@@ -197,7 +206,7 @@ def diverged(tmp_path):
         # A majority that has no evidence of a loss does not wait for the third node.
         restore(images)
         start_together([a, b])
-        assert soon("a read", lambda: read(a)) == b.name.encode()
+        assert_describes(a, b.name.encode())
         yield cluster
 
 

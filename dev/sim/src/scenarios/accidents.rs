@@ -33,7 +33,7 @@ use crate::workload::create_bucket_in;
 /// How much of the last writes may be lost with all voters.
 const LOSS_MAX: Duration = Duration::from_secs(5);
 /// How long a store may take to serve or to refuse its start.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// A case of [`recovery_crashes`] crashes at every so many operations.
 pub(crate) const CRASH_STEP: u64 = 8;
 
@@ -46,7 +46,7 @@ pub(crate) fn subsets(count: u32, sizes: &[u32]) -> Vec<Vec<DiskSlot>> {
 
 /// The keys that were acknowledged, each with the time of that. Every other one is encrypted.
 #[derive(Default)]
-struct Keys {
+pub(super) struct Keys {
     /// The OM group of their bucket.
     group: OmGroupId,
     acknowledged: RefCell<BTreeMap<String, Instant>>,
@@ -58,12 +58,17 @@ fn content(key: &str) -> Vec<u8> {
 }
 
 impl Keys {
-    fn of(group: OmGroupId) -> Self {
+    pub(super) fn of(group: OmGroupId) -> Self {
         Self { group, ..Self::default() }
     }
 
     fn bucket(&self) -> &'static str {
         BUCKETS[usize::from(self.group.0)]
+    }
+
+    /// Returns the number of keys that were acknowledged.
+    pub(super) fn len(&self) -> usize {
+        self.acknowledged.borrow().len()
     }
 
     /// Writes a new key, and returns whether that was acknowledged.
@@ -81,7 +86,7 @@ impl Keys {
         is_acknowledged
     }
 
-    async fn wait_for_write(&self, run: &Rc<Run>) {
+    pub(super) async fn wait_for_write(&self, run: &Rc<Run>) {
         let writes = async |run: Rc<Run>| {
             run.reconnect();
             if self.put(&run).await { Ok(()) } else { Err("it was not acknowledged".to_owned()) }
@@ -90,7 +95,7 @@ impl Keys {
     }
 
     /// Lets three clients write for a while.
-    async fn write(&self, run: &Run, duration: Duration) {
+    pub(super) async fn write(&self, run: &Run, duration: Duration) {
         let until = Instant::now() + duration;
         run.reconnect();
         let client = async |pause_ms| {
@@ -103,7 +108,7 @@ impl Keys {
     }
 
     /// Lets clients write before, during and after an accident. Returns its time.
-    async fn write_through(&self, run: &Run, accident: impl FnOnce()) -> Instant {
+    pub(super) async fn write_through(&self, run: &Run, accident: impl FnOnce()) -> Instant {
         let strike = async {
             sleep(Duration::from_millis(9000 + run.seed * 37 % 500)).await;
             accident();
@@ -115,7 +120,7 @@ impl Keys {
 
     /// Checks that all keys from before a time are there, and are read unless all their replicas were
     /// on `lost` disks.
-    async fn check(&self, run: &Run, before: Instant, lost: &[DiskSlot]) {
+    pub(super) async fn check(&self, run: &Run, before: Instant, lost: &[DiskSlot]) {
         run.reconnect();
         let (s3, log) = (run.s3(run.cluster.gateways()[0]), &run.cluster.log);
         let mut keys = self.acknowledged.borrow().clone();
@@ -142,7 +147,7 @@ impl Keys {
 }
 
 /// Starts a node, and returns whether it serves. Otherwise it has named `ferrozone recover`.
-async fn starts(run: &Rc<Run>, node: NodeIndex) -> bool {
+pub(super) async fn starts(run: &Rc<Run>, node: NodeIndex) -> bool {
     let cluster = &run.cluster;
     cluster.refusals.take();
     cluster.start(node);
@@ -155,20 +160,20 @@ async fn starts(run: &Rc<Run>, node: NodeIndex) -> bool {
     is_ready()
 }
 
-async fn recover(run: &Rc<Run>, node: NodeIndex) {
+pub(super) async fn recover(run: &Rc<Run>, node: NodeIndex) {
     if let Err(error) = run.cluster.recover(node, || false).await {
         run.violation(format!("the recovery has failed: {error:#}"));
     }
 }
 
-async fn start(run: &Rc<Run>, node: NodeIndex) {
+pub(super) async fn start(run: &Rc<Run>, node: NodeIndex) {
     if !starts(run, node).await {
         run.violation(format!("node {node} refuses its start"));
     }
 }
 
 /// Confirms the metadata, and waits until all groups have their voters again.
-async fn confirm(run: &Rc<Run>) {
+pub(super) async fn confirm(run: &Rc<Run>) {
     let confirms = async |run: Rc<Run>| {
         let Err(why) = run.cluster.admin(ConfirmRestore::default()).await else { return Ok(()) };
         if why.to_string().contains("different reasons") {
@@ -185,7 +190,7 @@ async fn confirm(run: &Rc<Run>) {
     sleep(Duration::from_millis(2 * run.cluster.settings().delete_grace_ms)).await;
 }
 
-fn set_gone(run: &Run, disks: &[DiskSlot]) {
+pub(super) fn set_gone(run: &Run, disks: &[DiskSlot]) {
     run.record_fault(&format!("{disks:?} are gone"));
     disks.iter().for_each(|disk| run.cluster.disks.set_fault(*disk, Some(DiskFault::Gone)));
 }
@@ -195,11 +200,11 @@ fn wipe(run: &Run, disk: DiskSlot) {
     run.cluster.registry().remove_disk(disk);
 }
 
-fn images(run: &Run, disks: &[DiskSlot]) -> Vec<(DiskSlot, SimulatedDisk)> {
+pub(super) fn images(run: &Run, disks: &[DiskSlot]) -> Vec<(DiskSlot, SimulatedDisk)> {
     disks.iter().map(|disk| (*disk, run.cluster.disks.mounts.disk(*disk).image(run.seed))).collect()
 }
 
-fn mount(run: &Run, images: &[(DiskSlot, SimulatedDisk)]) {
+pub(super) fn mount(run: &Run, images: &[(DiskSlot, SimulatedDisk)]) {
     images.iter().for_each(|(slot, image)| run.cluster.disks.mount(*slot, image.image(0)));
 }
 

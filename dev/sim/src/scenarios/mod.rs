@@ -7,6 +7,7 @@ pub(crate) mod growth;
 pub(crate) mod maintenance;
 pub(crate) mod om_groups;
 pub(crate) mod single_replicas;
+pub(crate) mod rollbacks;
 pub(crate) mod slowness;
 
 use std::rc::Rc;
@@ -128,6 +129,18 @@ pub(crate) enum Scenario {
     GroupVotersReturn,
     /// One of two OM groups goes back in time, with or without its automatic backups.
     GroupRolledBack,
+    /// All voters go back in time, and the nodes that prove it are switched off.
+    WitnessLeaves,
+    /// The same for an added OM group, whose witnesses lose their watermarks.
+    GroupWitnessLeaves,
+    /// The same on a single server, whose fourth disk is removed.
+    WitnessDiskLeaves,
+    /// Two voters go back to different moments, and start before the third.
+    ImagesDiffer,
+    /// The same for an added OM group.
+    GroupImagesDiffer,
+    /// The same on a single server.
+    DiskImagesDiffer,
 }
 
 impl Scenario {
@@ -148,6 +161,10 @@ impl Scenario {
             Self::RolledBack | Self::MetadataDirsLost | Self::GroupVotersReturn => 2,
             Self::NodeReplaced | Self::NodesMove => 2,
             Self::GroupRolledBack => 4,
+            Self::WitnessLeaves | Self::GroupWitnessLeaves => rollbacks::WITNESS_CASES,
+            Self::ImagesDiffer => rollbacks::IMAGE_CASES,
+            // The last case leaves the group stopped, and the audit of the buckets needs it.
+            Self::GroupImagesDiffer => rollbacks::IMAGE_CASES - 1,
             Self::GroupNodesLost => 6,
             Self::MetaNodesLost => 3,
             Self::DisksSwapped => 9,
@@ -170,7 +187,9 @@ impl Scenario {
             | Self::ForeignContainers
             | Self::GroupNodesLost
             | Self::GroupVotersReturn
-            | Self::GroupRolledBack => 2,
+            | Self::GroupRolledBack
+            | Self::GroupWitnessLeaves
+            | Self::GroupImagesDiffer => 2,
             _ => 1,
         }
     }
@@ -200,11 +219,14 @@ impl Scenario {
             | Self::YearsPass
             | Self::SecondOfTwoLost => (StoreKind::Cluster, 3, 100_000_000),
             Self::LastCopiesStay => (StoreKind::Disks, 6, 100_000_000),
-            Self::DiskReturns | Self::TwoOfThreeLost => (StoreKind::Disks, 3, 100_000_000),
+            Self::DiskReturns | Self::TwoOfThreeLost | Self::DiskImagesDiffer => {
+                (StoreKind::Disks, 3, 100_000_000)
+            }
             Self::ThreeOfTenLost => (StoreKind::Disks, 10, 100_000_000),
             Self::TwoOfFourLost
             | Self::MetadataDirsLost
             | Self::RolledBack
+            | Self::WitnessDiskLeaves
             | Self::RecoveryCrashes => (StoreKind::Disks, 4, 100_000_000),
             _ => (StoreKind::Roles, 6, 100_000_000),
         };
@@ -344,6 +366,14 @@ impl Scenario {
                     let accident = accidents::roll_back_group(run, group, variant == 0);
                     accidents::beside(run, group, accident).await;
                 }
+                Self::WitnessLeaves => rollbacks::witness_leaves(run, OmGroupId(0), case).await,
+                Self::GroupWitnessLeaves => {
+                    rollbacks::witness_leaves(run, OmGroupId(1), case).await
+                }
+                Self::WitnessDiskLeaves => rollbacks::witness_disk_leaves(run).await,
+                Self::ImagesDiffer => rollbacks::images_differ(run, OmGroupId(0), case).await,
+                Self::GroupImagesDiffer => rollbacks::images_differ(run, OmGroupId(1), case).await,
+                Self::DiskImagesDiffer => rollbacks::disk_images_differ(run).await,
             }
             audit_buckets(run).await;
             if !self.is_accident() && !matches!(self, Self::StoreGrows | Self::SingleReplicasGrow) {

@@ -132,8 +132,15 @@ impl Node {
 
         let continue_alone =
             async |config: &Config| continue_without_other_disk(config, identity.clone()).await;
-        let (discovered, cluster) =
+        let mut found =
             discover(&mut config, &identity, continue_alone).await.context(SetupError)?;
+        if let Some(takeover) = crate::recovery::divergence::Takeover::pending(&found.0).await {
+            // The recovery locks the disks itself.
+            drop(found);
+            Box::pin(takeover.run(&config, &identity)).await;
+            found = discover(&mut config, &identity, continue_alone).await.context(SetupError)?;
+        }
+        let (discovered, cluster) = found;
         config.buckets.extend(config.directory_buckets());
         let cluster_key = cluster.key().context(SetupError)?;
         let (root, root_key_purpose, root_origin) =

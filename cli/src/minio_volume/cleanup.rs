@@ -48,7 +48,7 @@ use crate::show::{count, printable, size};
 
 /// Problems that do not endanger stored data. The cleanup is the remedy for a full disk, and a
 /// shared device counts in the fault tolerance.
-const HARMLESS: [ProblemCode; 9] = [
+const HARMLESS: [ProblemCode; 12] = [
     ProblemCode::DiskNearlyFull,
     ProblemCode::StoreFull,
     ProblemCode::SharedDevice,
@@ -58,6 +58,9 @@ const HARMLESS: [ProblemCode; 9] = [
     ProblemCode::EventsDropped,
     ProblemCode::AccessLogFailing,
     ProblemCode::AlertsFailing,
+    ProblemCode::CertificateExpiring,
+    ProblemCode::CertificateInvalid,
+    ProblemCode::CertificateReloadFailed,
 ];
 
 /// Problems that show a full disk.

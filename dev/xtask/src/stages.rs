@@ -148,6 +148,8 @@ const MIRROR_TESTS: &[&str] =
 const UPGRADE_TESTS: &[&str] = &["faults/test_baseline_stores.py", "faults/test_upgrade.py"];
 const RECOVERY_TESTS: &[&str] =
     &["faults/test_rebuild.py", "faults/test_recovery.py", "faults/test_restore.py"];
+const FULL_DISK_TESTS: &[&str] =
+    &["faults/test_copy_on_write.py", "faults/test_disk.py", "faults/test_full_disks.py"];
 const OM_GROUP_TESTS: &[&str] = &[
     "faults/test_om_group_recovery.py",
     "faults/test_om_group_voters.py",
@@ -219,6 +221,8 @@ pub(crate) const STAGES: &[Stage] = &[
     full("slow-disks", Work::Files(&["faults/test_slow_disks.py"])),
     full("disks", Work::Files(&["faults/test_disk_set.py"])).mostly_waiting(),
     full("upgrades", Work::Files(UPGRADE_TESTS)).mostly_waiting(),
+    full("rollback", Work::Files(&["faults/test_rollback.py"])).mostly_waiting(),
+    full("full-disks", Work::Files(FULL_DISK_TESTS)).mostly_waiting(),
     full("recovery", Work::Files(RECOVERY_TESTS)).mostly_waiting(),
     full("om-groups", Work::Files(OM_GROUP_TESTS)).mostly_waiting(),
     full("repair", Work::Files(REPAIR_TESTS)).mostly_waiting(),

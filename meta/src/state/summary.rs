@@ -66,6 +66,7 @@ pub(crate) fn is_routine(command: &[u8]) -> bool {
                 | Command::WorkOff(_)
                 | Command::BeginHandover(_)
                 | Command::FinishHandover(_)
+                | Command::PostponeDeletion(_)
                 | Command::ExpireUploads(_)
                 | Command::RetireContainer(_)
                 | Command::FreeOrphans(_)

@@ -198,7 +198,8 @@ pub struct ClusterFiles {
     /// `DATA_DIR/cluster.json`.
     pub key_file: Option<PathBuf>,
     /// Directory in which the node records its metadata's progress and its mount points, to detect
-    /// a wiped or missing disk. It must not be on a data disk. Default: `~/.local/state/ferrozone`.
+    /// a wiped or missing disk. It must not be on a data disk. Default: `~/.local/state/ferrozone`,
+    /// and `/var/lib/ferrozone-state` in the Debian package and the image.
     pub marker_dir: Option<PathBuf>,
     /// File for the root user's credentials, to keep them off the data disks. Default:
     /// `DATA_DIR/credentials.json`.

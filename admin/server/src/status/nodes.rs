@@ -15,8 +15,8 @@ pub(super) fn duplicates(nodes: &[NodeInfo]) -> impl Iterator<Item = Problem> {
     nodes.iter().filter(|node| node.state != NodeState::Removed).filter_map(|node| {
         let (name, address) = (&node.name, node.duplicate_at.as_ref()?);
         let what = format!("A second process has claimed to be node {name}, from {address}");
-        let action = "It was rejected. If that machine is a clone, wipe its disks and join it \
-            with a token";
+        let action = "It was rejected. If that machine is a clone, stop it. To use it as another \
+            node, join it with a token and empty directories";
         Some(warning(ProblemCode::NodeDuplicate, what, action).about(name))
     })
 }

@@ -6,8 +6,8 @@ pub(crate) mod accidents;
 pub(crate) mod growth;
 pub(crate) mod maintenance;
 pub(crate) mod om_groups;
-pub(crate) mod single_replicas;
 pub(crate) mod rollbacks;
+pub(crate) mod single_replicas;
 pub(crate) mod slowness;
 
 use std::rc::Rc;

@@ -4,10 +4,13 @@
 use consensus::RecordedLogs;
 use wire::cluster::worker::PauseWorker;
 use wire::ids::ContainerId;
+use wire::storage::block::Replication;
 use wire::storage::domain::FailureDomain;
 
 use super::{TestScmState, close, delete, grant, pass, register, replica_key, seal};
-use crate::command::{Command, KeepReplica, ReinstateReplica, SetFailureDomain};
+use crate::command::{
+    Command, GrantLease, KeepReplica, RaiseContainers, ReinstateReplica, SetFailureDomain,
+};
 use crate::state::{Reply, ScmState, scrub_request};
 
 /// Returns the name of the variant of an enum.
@@ -64,6 +67,23 @@ fn the_commands_without_a_script_change_rows_once() {
         core.apply(&Command::StartScrub(3000));
         assert_eq!(scrub_request(&core.store.view()).unwrap(), number);
     }
+}
+
+#[test]
+fn only_unpinning_raises_a_container_with_one_replica_by_choice() {
+    let mut core = TestScmState::new();
+    core.apply(&register(1));
+    let Command::GrantLease(lease) = grant(1, None, &[1], 1000) else { unreachable!() };
+    core.apply(&Command::GrantLease(GrantLease { replication: Replication::PinnedOne, ..lease }));
+    core.apply(&close(1, 2000));
+    core.apply(&seal(1, &[1]));
+
+    let raise = RaiseContainers { containers: vec![ContainerId(1)], now_ms: 3000 };
+    let before = core.store.state_hash();
+    core.apply(&Command::RaiseContainers(raise.clone()));
+    assert_eq!(core.store.state_hash(), before);
+    core.apply_twice(&Command::UnpinContainers(raise));
+    assert_ne!(core.store.state_hash(), before);
 }
 
 #[test]

@@ -19,10 +19,12 @@ pub(super) const TEMPORARY_VARIABLE: &str = "FERROZONE_TEMPORARY";
 const OF_STORE: [&str; 4] =
     [CONFIG_VARIABLE, DATA_DIR_VARIABLE, DISKS_VARIABLE, METADATA_DIRS_VARIABLE];
 /// The variables of this program that are neither keys nor declared by a flag of `server`.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 7] = [
     CONFIG_VARIABLE,
     TEMPORARY_VARIABLE,
     "FERROZONE_RUNTIME_DIR",
+    // Only the compose files read this.
+    "FERROZONE_BIND",
     // Only clients read these.
     "FERROZONE_ADMIN_URL",
     "FERROZONE_PROFILE",

@@ -264,7 +264,11 @@ impl Takeover {
 
         let record = move || match self.failed_ms {
             Some(_) => write_json(&self.file, &self),
-            None => fs::current().remove_file(&self.file).context("remove the file"),
+            None => {
+                fs::current().remove_file(&self.file).context("remove the file")?;
+                let disk = self.file.parent().context("the file is on no disk")?;
+                fs::current().sync_dir(disk).context("sync its directory")
+            }
         };
         // If the file stays as it is, the next start verifies the takeover again.
         if let Err(error) = on_disk(record).await {

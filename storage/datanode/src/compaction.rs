@@ -133,9 +133,11 @@ impl Compactor {
                 // An error is handled where it is detected, and must not hold up other replicas.
                 let _ = container.measure_retained(kind);
             }
+            // The search also closes open replicas, whose relocation may need less space.
+            let search = |_: &BlockError| drop(pick_candidate(node));
             if self.current.is_none()
                 && find_removed(node).is_none()
-                && let Some(progress) = self.relocator.step(node)?
+                && let Some(progress) = self.relocator.step(node).inspect_err(search)?
             {
                 return Ok(progress);
             }

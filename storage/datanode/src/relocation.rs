@@ -42,6 +42,9 @@ pub(crate) const FREED_BYTES_MIN: u64 = 1 << 20;
 const SPARE_BYTES_MIN: u64 = 8 << 20;
 /// A disk is short of space if less than this fraction of it is free.
 const SHORT_DIVISOR: u64 = 8;
+/// Bytes that a relocation may take from a disk that is short of space before any return. This is
+/// twice the largest extent of Btrfs.
+const TAKEN_BYTES_MAX: u64 = 256 << 20;
 /// The shortest and the longest pause after a relocation that did not help.
 const PAUSES: [Duration; 2] = [Duration::from_secs(30), Duration::from_hours(6)];
 
@@ -70,7 +73,7 @@ impl Relocator {
         };
 
         // After an error, such as a full disk, the next step repeats the block.
-        if !relocation.to_move.is_empty() {
+        if !relocation.to_move.is_empty() && !relocation.only_takes_space()? {
             let moved = relocation.move_some();
             // Later deletions may have made another replica a better use of the little space.
             if moved.is_err()
@@ -84,7 +87,7 @@ impl Relocator {
 
         // If snapshots hold the old extents, relocation only takes space, and must not fill the
         // disk.
-        let finished = relocation.finish();
+        let finished = if relocation.to_move.is_empty() { relocation.finish() } else { Ok(false) };
         self.current = None;
         let [shortest, longest] = PAUSES;
         let pause = self.pause.map_or(shortest, |(_, last)| longest.min(2 * last));
@@ -135,6 +138,23 @@ impl Relocation {
         };
         relocation.move_range(0..relocation.container.layout.first_extent())?;
         Ok(relocation)
+    }
+
+    /// Returns whether the disk is short of space, and has lost more than a relocation needs.
+    fn only_takes_space(&self) -> Result<bool, BlockError> {
+        let disk = &self.container.disk;
+        let is_losing = || {
+            let space = disk.space()?;
+            let is_short = space.available < space.capacity / SHORT_DIVISOR;
+            Ok::<_, BlockError>(
+                is_short && space.available + TAKEN_BYTES_MAX < self.available_before,
+            )
+        };
+        if !is_losing()? {
+            return Ok(false);
+        }
+        disk.io.commit_frees();
+        is_losing()
     }
 
     /// Moves the next blocks durably, and returns the number of bytes written.

@@ -72,8 +72,8 @@ pub(super) fn alert_problem(target: &TargetInfo) -> Option<Problem> {
     let (name, error) = (&target.name, target.last_alert.as_ref()?.error.as_ref()?);
     let what = format!("Alerts are not being delivered to the target {name}: {error}");
     let action = format!(
-        "Fix the target, and they resume automatically. To check it, run: ferrozone admin target \
-         test {name}"
+        "Fix the target. The next delivery clears this warning, and so does: ferrozone admin \
+         target test {name}"
     );
     Some(warning(ProblemCode::AlertsFailing, what, action).about(format!("alerts to {name}")))
 }

@@ -24,7 +24,7 @@ use admin_api::{
 use platform::task;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
-use wire::cluster::node::{NodeInfo, NodeState};
+use wire::cluster::node::{LivenessInfo, NodeInfo, NodeState};
 use wire::host::HostPort;
 use wire::ids::DatanodeId;
 use wire::scm::operator::{DatanodeChange, DatanodeInfo, OperationalInfo};
@@ -230,7 +230,10 @@ impl Facts {
         let is_released =
             |disk: &DatanodeInfo| is_expected_offline(disk) && disk.containers_needing_it == 0;
         if self.disks_of(node).all(is_released) {
-            return true;
+            // SCM still counts the copies on a disk that has just fallen silent.
+            let is_silent =
+                |disk: &DatanodeInfo| is_in_use(disk) && disk.liveness == LivenessInfo::Silent;
+            return !self.status.datanodes.iter().any(is_silent);
         }
 
         // The tolerance leaves out objects with one replica, which may be on this node.

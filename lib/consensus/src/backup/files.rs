@@ -261,6 +261,11 @@ impl BackupDir {
     /// Removes the entries, and keeps the snapshot.
     pub(super) fn clear_entries(&mut self) -> io::Result<()> {
         (self.end, self.writer, self.log_bytes) = (None, None, 0);
+        // The newest go first, so that a crash leaves no gap after the snapshot.
+        for file in BackupFile::list(&*self.disk, ENTRIES)?.iter().rev() {
+            self.disk.remove(&file.name)?;
+            self.disk.sync_names()?;
+        }
         self.remove_all(ENTRIES)
     }
 

@@ -189,7 +189,11 @@ impl BackupFollower {
         self.open().await?;
         let is_busy = self.state.as_ref().is_some_and(|state| state.job.is_some());
         if !is_busy || self.asked_at.is_none_or(|at| at.elapsed() >= BACKUP_INTERVAL) {
-            match self.follow(leader).await? {
+            let followed = self.follow(leader).await;
+            if followed.is_err() && self.reason == ProtectionState::NoSpace {
+                self.check_space(space_bytes).await?;
+            }
+            match followed? {
                 BackupStep::Rest => self.check_space(space_bytes).await?,
                 step => return Ok(step),
             }
@@ -240,10 +244,14 @@ impl BackupFollower {
         let may_begin = self.retry.is_none_or(|(at, _)| Instant::now() >= at);
         let is_only_copy = self.is_only_copy;
         let check = move |state: &mut BackupState, config: &BackupConfig| {
+            let was_whole = state.dir.is_whole();
             let has_space = match is_only_copy && state.dir.snapshot.is_some() {
                 true => state.make_space_for_renewal(config, space_bytes.0)?,
                 false => state.clear_if_nearly_full(config, space_bytes)?,
             };
+
+            // Entries that gave way to a snapshot must be replaced without delay.
+            let may_begin = may_begin || (was_whole && !state.dir.is_whole());
 
             let BackupState { dir, job, scrubbed_ms } = state;
             let whole = dir.snapshot.as_ref().filter(|_| dir.is_whole());
@@ -399,6 +407,7 @@ impl BackupState {
             && (available..=available + log_bytes).contains(&needed)
         {
             self.dir.clear_entries()?;
+            self.dir.disk.commit_frees();
         }
         Ok(self.dir.disk.space()?.available >= needed)
     }

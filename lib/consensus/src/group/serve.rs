@@ -108,7 +108,14 @@ impl<M: StateMachine> Group<M> {
         }
         shared.record_conflicts(&shown.node, &verdict.foreign);
         let lacked = shown.watermarks.iter().filter(|(name, _)| verdict.foreign.contains(name));
-        shared.keep_evidence(status.position, lacked.map(|(_, position)| *position));
+        let is_foreign =
+            |it: &_| matches!(self.match_history(*it), Ok(HistoryMatch::Foreign) | Err(_));
+        // Another node may have proved a greater loss.
+        let kept = shared.watermarks.evidence().into_iter().filter(is_foreign);
+        if !verdict.foreign.is_empty() {
+            let lacked = lacked.map(|(_, position)| *position);
+            shared.keep_evidence(status.position, lacked.chain(kept));
+        }
 
         // Issue no watermarks from rolled-back metadata. If the correct metadata returned, it would
         // lack their entries and look rolled back itself.

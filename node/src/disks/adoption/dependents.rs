@@ -184,12 +184,11 @@ impl Surroundings {
     fn is_seen(&self, group: Group, voter: &Member) -> bool {
         self.running(group).any(|info| info.raft_id == voter.raft_id)
             || self.disks.iter().any(|disk| disk.replicas.contains(&(group, voter.raft_id)))
-            || matches!(self.nodes.get(&voter.address), Some(None))
     }
 
     /// Returns whether a voter that was not seen is known to be out of service.
     fn is_gone(&self, group: Group, voter: &Member) -> bool {
-        self.nodes.contains_key(&voter.address)
+        self.nodes.get(&voter.address).is_some_and(Option::is_some)
             || self.disks.iter().any(|disk| disk.quarantined.contains(&(group, voter.raft_id)))
     }
 
@@ -232,8 +231,7 @@ impl Surroundings {
 
     fn check_copy(&self, group: Group) -> Option<Obstacle> {
         let is_seen = self.running(group).any(GroupInfo::is_member)
-            || self.disks.iter().flat_map(|disk| &disk.replicas).any(|it| it.0 == group)
-            || self.others().any(Option::is_none);
+            || self.disks.iter().flat_map(|disk| &disk.replicas).any(|it| it.0 == group);
         let what = metadata_of(group);
         (!is_seen).then(|| Obstacle::Unverified(format!("it may have the last copy of {what}")))
     }

@@ -78,7 +78,7 @@ fn only_unpinning_raises_a_container_with_one_replica_by_choice() {
     core.apply(&close(1, 2000));
     core.apply(&seal(1, &[1]));
 
-    let raise = RaiseContainers { containers: vec![ContainerId(1)], now_ms: 3000 };
+    let raise = RaiseContainers { containers: vec![ContainerId(1)], now_ms: 2000 };
     let before = core.store.state_hash();
     core.apply(&Command::RaiseContainers(raise.clone()));
     assert_eq!(core.store.state_hash(), before);

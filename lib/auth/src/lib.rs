@@ -55,7 +55,6 @@ mod signature;
 mod uri;
 
 pub use date::{parse_iso_time, utc_time};
-pub use decision::acl::{Ownership, PublicAccessBlock};
 pub use decision::authorize::{AccessRules, authorize, is_denied_explicitly, may_learn_absence};
 pub use decision::explain::{explain, explain_call};
 pub use decision::permissions::{
@@ -65,6 +64,7 @@ pub use decision::verdict::{AccessVerdict, VerdictReason};
 pub use error::{AuthError, PRESIGN_RANGE_STATUS, SignatureMismatch};
 pub use policy::{Policy, PolicyError, PolicyWarning};
 pub use request::action::{Action, ActionScope};
+pub use request::bucket_settings::{Ownership, PublicAccessBlock};
 pub use request::identity::UserIdentity;
 pub use request::query::{
     AccessQuery, AclArguments, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties,

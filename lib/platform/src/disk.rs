@@ -19,12 +19,12 @@ use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 use smallvec::SmallVec;
 
+pub use crate::copy_on_write::{CopyOnWrite, FileAllocation};
 use crate::scope::check_running;
 pub use crate::system::is_process_error;
 #[cfg(target_os = "linux")]
@@ -39,41 +39,6 @@ pub struct DiskSpace {
     pub capacity: u64,
     /// Bytes that we can still use.
     pub available: u64,
-}
-
-/// How a copy-on-write file system manages space. Each write needs free space there, also one that
-/// overwrites data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CopyOnWrite {
-    /// Like Btrfs. Each allocation is an extent, which is freed only when no part of it is in use.
-    Extents,
-    /// Like ZFS. Files consist of records of 128 KiB by default, which may be compressed. Space
-    /// cannot be preallocated.
-    Records,
-}
-
-impl CopyOnWrite {
-    /// Returns how long it can take until space that was freed can be written again.
-    pub const fn free_delay(self) -> Duration {
-        match self {
-            // A write that lacks space commits the transaction.
-            Self::Extents => Duration::ZERO,
-            // Three transaction groups of five seconds.
-            Self::Records => Duration::from_secs(15),
-        }
-    }
-}
-
-/// How a file is stored on a copy-on-write file system.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct FileAllocation {
-    /// The space that it occupies according to the file system. Btrfs omits the unused parts of
-    /// extents.
-    pub bytes: u64,
-    /// Whether [`BlockFile::mark_extents_separate`] was called for it.
-    pub has_separate_extents: bool,
-    /// Whether copy-on-write is disabled for it, as by `chattr +C`.
-    pub is_overwritten_in_place: bool,
 }
 
 /// How a file is opened.
@@ -427,7 +392,7 @@ impl DiskIo for Directory {
             let boot_id = system::kernel_text("/proc/sys/kernel/random/boot_id");
             boot_id.map_or_else(|| wire::random::u64().to_string(), |id| id.trim().to_owned())
         });
-        let number = crate::drive::pool_number(&self.path).unwrap_or(self.device);
+        let number = crate::mount_table::pool_number(&self.path).unwrap_or(self.device);
         Some(format!("{}/{number}", *MACHINE))
     }
 

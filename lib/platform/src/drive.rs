@@ -8,57 +8,21 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::fs::makedev;
 use wire::storage::domain::Drive;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::machine::Machine;
+use crate::mount_table::{Mount, mount_of, parse_device, pool_number};
 use crate::system::{device_entry, device_numbers, kernel_text};
 
 /// Maximum number of devices that are followed, each lying on the next.
 const DEPTH_MAX: u32 = 16;
 
-/// An entry of the kernel's mount table.
-struct Mount {
-    point: String,
-    /// What is mounted: a device such as `/dev/sda1`, or a ZFS dataset such as `tank/data`.
-    source: String,
-    file_system: String,
-    /// The number of the whole file system. Files in a Btrfs subvolume report another one.
-    device: u64,
-}
-
-impl Mount {
-    /// Finds the mount that holds a canonical path. `table` has the format of
-    /// `/proc/self/mountinfo`.
-    fn find(table: &str, path: &Path) -> Option<Self> {
-        let parse = |line: &str| {
-            let mut fields = line.split(' ').map(|field| field.replace(r"\040", " "));
-            let (device, point) = (parse_device(&fields.nth(2)?)?, fields.nth(1)?);
-            fields.find(|field| field == "-")?;
-            let (file_system, source) = (fields.next()?, fields.next()?);
-            path.starts_with(&point).then_some(Self { point, source, file_system, device })
-        };
-        table.lines().filter_map(parse).max_by_key(|mount| mount.point.len())
-    }
-
-    /// Returns a number that identifies the pool, if this is ZFS or Btrfs. Each dataset or
-    /// subvolume has its own device number, although all of them share their drives and space.
-    fn pool(&self) -> Option<u64> {
-        match self.file_system.as_str() {
-            "zfs" => Some(xxh3_64(self.source.split('/').next()?.as_bytes())),
-            "btrfs" => Some(self.device),
-            _ => None,
-        }
-    }
-
-    /// Returns the directory in sysfs of the block device that is mounted.
-    fn source_entry(&self) -> Option<PathBuf> {
-        let name = self.source.strip_prefix("/dev/")?;
-        match fs::metadata(&self.source) {
-            Ok(node) if node.file_type().is_block_device() => device_entry(node.rdev()),
-            _ => entry_named("/sys/class/block".as_ref(), name),
-        }
+/// Returns the directory in sysfs of the block device that is mounted.
+fn source_entry(mount: &Mount) -> Option<PathBuf> {
+    let name = mount.source.strip_prefix("/dev/")?;
+    match fs::metadata(&mount.source) {
+        Ok(node) if node.file_type().is_block_device() => device_entry(node.rdev()),
+        _ => entry_named("/sys/class/block".as_ref(), name),
     }
 }
 
@@ -86,25 +50,13 @@ pub(crate) fn number(path: &Path) -> io::Result<u64> {
     Ok(of_drive.or_else(|| pool_number(path)).unwrap_or(path.metadata()?.dev()))
 }
 
-/// Returns a number that all datasets of a ZFS pool share, or all subvolumes of a Btrfs file system.
-pub(crate) fn pool_number(path: &Path) -> Option<u64> {
-    mount_of(path)?.pool()
-}
-
-/// Parses `MAJOR:MINOR`.
-#[allow(clippy::unnecessary_cast, reason = "systems differ in the type of a device")]
-fn parse_device(text: &str) -> Option<u64> {
-    let (major, minor) = text.split_once(':')?;
-    Some(makedev(major.parse().ok()?, minor.parse().ok()?) as u64)
-}
-
 /// Returns the directories in sysfs of the drives below a path.
 fn entries_of(path: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let device = path.metadata()?.dev();
     // Btrfs and FUSE have a number of their own, but their mounts name a device.
     let entries = match device_numbers(device).0 {
         0 => {
-            let source = mount_of(path).and_then(|mount| mount.source_entry());
+            let source = mount_of(path).and_then(|mount| source_entry(&mount));
             source.map(|it| with_btrfs_members("/sys/fs/btrfs".as_ref(), it)).unwrap_or_default()
         }
         _ => Vec::from_iter(device_entry(device)),
@@ -162,12 +114,6 @@ fn describe_entries(entries: &BTreeSet<PathBuf>) -> Drive {
     }
 }
 
-/// Returns the mount of the file system that holds a path.
-fn mount_of(path: &Path) -> Option<Mount> {
-    let (real, table) = (path.canonicalize().ok()?, kernel_text("/proc/self/mountinfo")?);
-    Mount::find(&table, &real)
-}
-
 fn text(entry: &Path, name: &str) -> Option<String> {
     printable(&fs::read(entry.join(name)).ok()?)
 }
@@ -180,27 +126,6 @@ fn printable(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn datasets_and_subvolumes_belong_to_their_pool() {
-        let table = "1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
-                     2 1 0:30 / /tank rw - zfs tank rw\n\
-                     3 2 0:31 / /tank/a rw - zfs tank/a rw\n\
-                     4 1 0:32 / /mnt/disk\\0402 rw shared:2 master:1 - zfs tank/b/c rw\n\
-                     5 1 0:33 / /mnt/other rw - zfs tank2/a rw\n\
-                     6 2 8:17 / /tank/xfs rw - xfs /dev/sdb1 rw\n\
-                     7 1 0:40 /one /mnt/one rw - btrfs /dev/root rw\n\
-                     8 1 0:40 /two /mnt/two rw - btrfs /dev/root rw\n";
-        let pool = |path: &str| Mount::find(table, Path::new(path)).unwrap().pool();
-
-        let tank = pool("/tank/data").unwrap();
-        assert_eq!(pool("/tank/a/data"), Some(tank));
-        assert_eq!(pool("/mnt/disk 2"), Some(tank));
-        assert_ne!(pool("/mnt/other").unwrap(), tank);
-        assert_eq!(pool("/tank/xfs/data"), None);
-        assert_eq!(pool("/srv"), None);
-        assert_eq!([pool("/mnt/one"), pool("/mnt/two/data")], [parse_device("0:40"); 2]);
-    }
 
     #[test]
     fn volumes_lead_to_the_drives_below_them() {

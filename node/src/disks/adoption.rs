@@ -28,7 +28,7 @@ use platform::fs;
 use wire::ids::ClusterId;
 
 use super::discovery::DirectoryInfo;
-use super::inventory::{REPLACED_PREFIX, backup_dir, is_empty, quarantine};
+use super::inventory::{REPLACED_PREFIX, backup_dir, is_empty, quarantine, remove_adoption_marker};
 use super::list::{LIST_NAME, ListFile, names_in, replica_dir, replicas_in};
 use crate::config::{Config, DATANODE_NAME, Group};
 use crate::files::{ADOPT_NAME, NODE_NAME, read_json, write_json};
@@ -74,16 +74,6 @@ pub struct Adoption {
     /// Why the plan must not run.
     pub obstacle: Option<Obstacle>,
     _locks: Vec<Arc<dyn DiskIo>>,
-}
-
-/// Removes the marker, if the disk has one.
-pub(super) fn complete(dir: &Path) -> anyhow::Result<()> {
-    let (files, marker) = (fs::current(), dir.join(ADOPT_NAME));
-    if fs::exists(&marker) {
-        files.remove_file(&marker)?;
-        files.sync_dir(dir)?;
-    }
-    Ok(())
 }
 
 impl Adoption {
@@ -187,7 +177,7 @@ impl Adoption {
             write_json(&quarantined.join(ADOPT_NAME), &self.cluster)?;
         }
         if self.number != number {
-            complete(&self.destination())?;
+            remove_adoption_marker(&self.destination())?;
         }
 
         let mut names = names_in(&quarantined)?;
@@ -206,7 +196,7 @@ impl Adoption {
             }
         }
 
-        complete(dir)?;
+        remove_adoption_marker(dir)?;
         Ok(fs::current().remove_dir_all(&quarantined)?)
     }
 }

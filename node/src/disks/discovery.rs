@@ -63,7 +63,7 @@ use super::inventory::{MetadataInventory, is_empty};
 use super::list::{self, DiskList, LIST_NAME, ListFile, REPLACE_NAME};
 use super::mount_record::{self, FoundMountRecord, reject_unmounted};
 use super::only_copy::reject_missing_part;
-use super::{adoption, data_dir, foreign_data};
+use super::{data_dir, foreign_data};
 use crate::config::{CLUSTER_FROM_FILES_ADVICE, Config, DATANODE_NAME, Group, STORE_NAMES};
 use crate::files::{NODE_NAME, read_json};
 use crate::identity::endpoints::Endpoints;
@@ -282,7 +282,7 @@ pub(crate) async fn discover(
     discovered.read_inventory(config, cluster.id).await?;
     let complete = |path: &PathBuf| {
         let dir = path.clone();
-        (path.clone(), move || adoption::complete(&dir))
+        (path.clone(), move || super::inventory::remove_adoption_marker(&dir))
     };
     // A failure is harmless: the marker is ignored once the disk has a list or the node's keys.
     on_each(discovered.inventory.keys().map(complete), &mut BTreeMap::new()).await;

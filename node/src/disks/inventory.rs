@@ -27,6 +27,7 @@ use wire::message_pack;
 
 use super::list::{names_in, replica_dir, replicas_in};
 use crate::config::{DATANODE_NAME, Group};
+use crate::files::ADOPT_NAME;
 
 const WATERMARK_FILE: &str = "stamp";
 /// Name prefix of the directories that hold quarantined metadata.
@@ -201,6 +202,16 @@ pub(crate) fn delete(dir: &Path) -> anyhow::Result<()> {
     let removed =
         paths.filter(|path| fs::is_file(path)).try_for_each(|path| files.remove_file(&path));
     removed.with_context(|| format!("delete {}", dir.display()))
+}
+
+/// Removes the marker of an adoption, if the disk has one.
+pub(super) fn remove_adoption_marker(dir: &Path) -> anyhow::Result<()> {
+    let (files, marker) = (fs::current(), dir.join(ADOPT_NAME));
+    if fs::exists(&marker) {
+        files.remove_file(&marker)?;
+        files.sync_dir(dir)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

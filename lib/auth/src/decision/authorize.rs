@@ -46,11 +46,11 @@
 
 use wire::om::{Acl, Grantee, Permission};
 
-use crate::decision::acl::{Ownership, PublicAccessBlock};
 use crate::decision::permissions::{OwnVerdict, Permissions};
 use crate::decision::verdict::{AccessVerdict, VerdictReason};
 use crate::policy::{Effect, Policy, PolicyContext, PolicyMatch};
 use crate::request::action::{Action, ActionScope};
+use crate::request::bucket_settings::{Ownership, PublicAccessBlock};
 use crate::request::identity::UserIdentity;
 use crate::request::query::{AccessQuery, ListingArguments, ObjectAccessInfo, Requester};
 

@@ -4,7 +4,6 @@
 //! `authorize` and `permissions` combine them into one `verdict`: an explicit denial wins, and
 //! whatever no rule allows is denied. `explain` turns a verdict into a message.
 
-pub(crate) mod acl;
 pub(crate) mod authorize;
 pub(crate) mod explain;
 pub(crate) mod permissions;

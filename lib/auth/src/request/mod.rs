@@ -5,5 +5,6 @@
 //! conditions can refer to.
 
 pub(crate) mod action;
+pub(crate) mod bucket_settings;
 pub(crate) mod identity;
 pub(crate) mod query;

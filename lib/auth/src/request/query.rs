@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use wire::clock::UnixMs;
 use wire::om::{Acl, DataKeyCustodian, KeySettings, Permission, StorageClass, WriteCondition};
 
-use crate::decision::acl::Ownership;
 use crate::request::action::{Action, ActionScope};
+use crate::request::bucket_settings::Ownership;
 use crate::request::identity::UserIdentity;
 use crate::signature::verified::SignatureInfo;
 

@@ -19,7 +19,7 @@ use rustix::fs::{
 use rustix::io::{Errno, retry_on_intr};
 
 use super::{HINT_BYTES, UnsuitableFileSystem, is_process_error};
-use crate::disk::{CopyOnWrite, FileAllocation};
+use crate::copy_on_write::{CopyOnWrite, FileAllocation};
 
 /// The alignment in bytes that direct reads need on disks with the largest usual sectors. It does not
 /// depend on the size of a page.

@@ -191,7 +191,7 @@ def test_the_data_disks_are_enough_if_all_metadata_dirs_die(make_disk_server, tm
     assert "backup-om" in recovers(server, *(f"--lost={ssd}" for ssd in ssds), "--yes", "--open")
     check_all(server.start(), bodies)
     for ssd in ssds:
-        assert ferrozone("disk", "replace", ssd).returncode == 0
+        assert ferrozone("disk", "replace", ssd, *server.served_by()).returncode == 0
     recovers(server, "--confirm")
     wait_until("the voters' move", lambda: server.voters() == [set(map(str, ssds))] * 2, DEADLINE_S)
     wait_until_well(server)

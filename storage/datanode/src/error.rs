@@ -192,7 +192,7 @@ impl BlockError {
     /// Classifies an I/O error as a full disk, a lack of file descriptors or memory, or a disk
     /// failure.
     pub fn from_io(error: io::Error) -> Self {
-        if is_full(&error) {
+        if platform::disk::is_full(&error) {
             Self::DiskFull
         } else if is_process_error(&error) {
             Self::Short(error)
@@ -209,9 +209,4 @@ impl From<BlockError> for Failure {
             error => Failure::new(error.status(), error.to_string()),
         }
     }
-}
-
-/// Returns whether the disk is full or a file system quota is exceeded.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -189,7 +189,7 @@ impl Condition {
         let implied = implied.map(|text| KeyValues::One(ConditionValue::of_text(text)));
         let implied = implied.chain(self.key.values_in_other_case(context));
         let own = if self.has_key_arn {
-            self.key.name_and_arn(context)
+            self.key.name_and_arn(context, self.keys().nth(1).is_some())
         } else {
             self.key.values(context)
         };

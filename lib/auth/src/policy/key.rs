@@ -494,11 +494,17 @@ impl ConditionKey {
     }
 
     /// Returns the name of the request's encryption key and its ARN, which has the store's region
-    /// and the account of the bucket's owner.
-    pub(super) fn name_and_arn<'a>(&self, context: &PolicyContext<'a>) -> KeyValues<'a> {
+    /// and the account of the bucket's owner. For a pattern with variables, the account is spelled
+    /// as they spell it.
+    pub(super) fn name_and_arn<'a>(
+        &self,
+        context: &PolicyContext<'a>,
+        has_variables: bool,
+    ) -> KeyValues<'a> {
         let KeyValues::One(name) = self.values(context) else { return KeyValues::Missing };
         let region = context.question.conditions.region.unwrap_or_default();
-        let account = context.owner.map(account_id).unwrap_or_default();
+        let owner = context.owner.unwrap_or_default();
+        let account = if has_variables { owner.to_owned() } else { account_id(owner) };
         let arn = format!("arn:aws:kms:{region}:{account}:key/{}", name.text());
         KeyValues::Either([name, ConditionValue::Text(arn.into())])
     }

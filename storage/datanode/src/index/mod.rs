@@ -207,7 +207,7 @@ pub(crate) enum IndexError {
 impl IndexError {
     /// Describes a failure of the disk.
     pub(crate) fn of_disk(error: &io::Error) -> Self {
-        Self::Io { reason: error.to_string(), is_full: crate::error::is_full(error) }
+        Self::Io { reason: error.to_string(), is_full: platform::disk::is_full(error) }
     }
 }
 
@@ -748,7 +748,7 @@ impl IndexBackend {
         {
             self.io_error
                 .lock()
-                .get_or_insert_with(|| (error.to_string(), crate::error::is_full(error)));
+                .get_or_insert_with(|| (error.to_string(), platform::disk::is_full(error)));
         }
         done
     }

@@ -225,9 +225,10 @@ def test_a_full_disk_keeps_the_only_backup(make_server, tmp_path, file_system):
         server = make_server(SMALL_SIZES, directory=disk / "server")
         server.log_path, server.out_path = tmp_path / "server.log", tmp_path / "server.out"
         store = Store(server)
-        store.write(60)
         wait_until("a backup", lambda: list(server.data.glob("backup-om/snapshot.0*")))
 
+        # The disk fills while the backup still lacks whole segments of the log.
+        store.write(60)
         fill_up(disk)
         wait_until("the full disk", lambda: "only commands that free space" in server.log())
         for key in list(store.bodies)[:10]:

@@ -12,6 +12,8 @@
 //!   kept regardless of that limit. Otherwise a large state under steady writes would need one
 //!   snapshot after another.
 //! * Even then, entries are kept for peers only while the disk has space for them.
+//! * A sole voter keeps what its backup lacks until the log itself runs out of space. On a full disk
+//!   a new snapshot would not fit, so a gap would leave the state without any other copy.
 
 use raft::eraftpb::EntryType;
 use serde_bytes::ByteBuf;
@@ -98,7 +100,8 @@ impl LogRetention {
         };
 
         // A replica without peers only waits for its own election.
-        if !context.is_leader() && !context.membership.is_alone(context.node.raft.id) {
+        let is_alone = context.membership.is_alone(context.node.raft.id);
+        if !context.is_leader() && !is_alone {
             let after = self.needed_after.max(log.first_index() - 1);
             return if is_worth_keeping(after, limit) { after.min(checkpoint) } else { checkpoint };
         }
@@ -109,8 +112,17 @@ impl LogRetention {
             matched => matched,
         });
         let backups = context.shared.backups.lock().needs().into_iter();
-        let backups = backups.map(|after| after.max(log.first_index() - 1));
-        let peers = peers.chain(backups).filter(|after| is_worth_keeping(*after, limit));
+        let is_needed_on_full_disk = |after: u64| {
+            // 0 stands for a backup that has not reported its position yet.
+            let has_no_gap = after == 0 || after + 1 >= log.first_index();
+            is_alone && has_no_gap && !admission.is_exhausted()
+        };
+        let backups = backups.filter_map(|needed| {
+            let after = needed.max(log.first_index() - 1);
+            let is_kept = is_needed_on_full_disk(needed) && log.bytes_after(after) <= limit;
+            (is_kept || is_worth_keeping(after, limit)).then_some(after)
+        });
+        let peers = peers.filter(|after| is_worth_keeping(*after, limit)).chain(backups);
         let snapshot = snapshots.oldest_index().filter(|it| is_worth_keeping(*it, u64::MAX));
         self.needed_after = peers.chain(snapshot).min().unwrap_or(checkpoint);
         self.needed_after.min(checkpoint)

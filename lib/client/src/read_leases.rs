@@ -6,10 +6,10 @@
 //! that call.
 //!
 //! A lease lets a client hold space that no quota counts. So it is renewed only while the read
-//! makes progress, and is either younger than a day or fast enough. A read that loses its lease
-//! continues until it needs a block that was erased.
+//! makes progress, and has not been slow for a whole day. A read that loses its lease continues
+//! until it needs a block that was erased.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::error::failure_of;
 
 /// A read without progress for this long has no lease until it continues.
 const STALL_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long a read of any speed keeps its lease.
+/// How long a read of any speed keeps its lease. A fast read cannot save up more than that.
 const BASE_DURATION: Duration = Duration::from_secs(24 * 60 * 60);
 /// A read keeps its lease for another second for every so many bytes that it has read. So one that
 /// averages 1 Mbit/s never loses it.
@@ -39,6 +39,9 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long an OM group that does not respond can delay the renewals at the others.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The age of the oldest read of each write, in milliseconds.
+type ReadAges = BTreeMap<WriteId, u64>;
 
 /// The long reads of a gateway.
 pub struct ReadLeases {
@@ -63,16 +66,24 @@ struct OpenRead {
     started: Instant,
     /// The value of `bytes` that the worker saw last, and when it first saw it.
     seen: (u64, Instant),
+    /// When the lease ends unless more is read.
+    deadline: Instant,
 }
 
 impl OpenRead {
+    fn new(group: OmGroupId, write_id: WriteId, now: Instant) -> Self {
+        let (bytes, deadline) = (Arc::default(), now + BASE_DURATION);
+        Self { group, write_id, bytes, started: now, seen: (0, now), deadline }
+    }
+
     fn deserves_lease(&mut self, now: Instant) -> bool {
         let bytes = self.bytes.load(Ordering::Relaxed);
         if bytes > self.seen.0 {
+            let earned = bytes / BYTES_PER_SECOND_MIN - self.seen.0 / BYTES_PER_SECOND_MIN;
+            self.deadline = (self.deadline + Duration::from_secs(earned)).min(now + BASE_DURATION);
             self.seen = (bytes, now);
         }
-        let allowed = BASE_DURATION + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        now - self.seen.1 <= STALL_MAX && now - self.started <= allowed
+        now - self.seen.1 <= STALL_MAX && now <= self.deadline
     }
 }
 
@@ -88,8 +99,8 @@ impl ReadLeases {
         write_id: WriteId,
         start: u64,
     ) -> ReadLease {
-        let (bytes, now) = (Arc::<AtomicU64>::default(), Instant::now());
-        let read = OpenRead { group, write_id, bytes: bytes.clone(), started: now, seen: (0, now) };
+        let read = OpenRead::new(group, write_id, Instant::now());
+        let bytes = read.bytes.clone();
 
         let mut state = self.state.lock();
         let id = state.next_id;
@@ -102,23 +113,25 @@ impl ReadLeases {
     }
 
     /// Returns the writes whose leases are to be renewed, by OM group.
-    fn wanted(&self) -> BTreeMap<OmGroupId, BTreeSet<WriteId>> {
+    fn wanted(&self) -> BTreeMap<OmGroupId, ReadAges> {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.is_worker_idle = state.by_id.is_empty();
 
-        let mut wanted = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut wanted = BTreeMap::<_, ReadAges>::new();
         for read in state.by_id.values_mut() {
             if read.deserves_lease(now) {
-                wanted.entry(read.group).or_default().insert(read.write_id);
+                // The oldest read comes first.
+                let age_ms = (now - read.started).as_millis() as u64;
+                wanted.entry(read.group).or_default().entry(read.write_id).or_insert(age_ms);
             }
         }
         wanted
     }
 
-    async fn renew(&self, group: OmGroupId, writes: &BTreeSet<WriteId>) -> Result<(), Failure> {
+    async fn renew(&self, group: OmGroupId, writes: &ReadAges) -> Result<(), Failure> {
         let no_response =
             |_| Failure::new(Status::Retry, format!("metadata group {group} is not responding"));
-        for writes in Vec::from_iter(writes.iter().copied()).chunks(READ_LEASES_PER_CALL_MAX) {
+        for writes in Vec::from_iter(writes.clone()).chunks(READ_LEASES_PER_CALL_MAX) {
             let call = self.session.call(RenewReadLeases { group, writes: writes.to_vec() });
             timeout(CALL_TIMEOUT, call).await.map_err(no_response)?.map_err(failure_of)?;
         }
@@ -151,7 +164,7 @@ impl Drop for ReadLease {
 pub struct ReadLeaseRenewal {
     wakeup: Arc<Notify>,
     /// The writes of the last renewal, and when it began.
-    renewed: Option<(BTreeMap<OmGroupId, BTreeSet<WriteId>>, Instant)>,
+    renewed: Option<(BTreeMap<OmGroupId, ReadAges>, Instant)>,
 }
 
 impl ReadLeaseRenewal {
@@ -179,7 +192,7 @@ impl Worker for ReadLeaseRenewal {
         let is_fresh = self.renewed.as_ref().is_some_and(|(renewed, at)| {
             now - *at < READ_LEASE_RENEWAL
                 && wanted.iter().all(|(group, writes)| {
-                    renewed.get(group).is_some_and(|renewed| writes.is_subset(renewed))
+                    renewed.get(group).is_some_and(|it| writes.keys().all(|id| it.contains_key(id)))
                 })
         });
         if is_fresh {
@@ -206,9 +219,8 @@ mod tests {
 
     /// Returns after how many minutes a read first lacks a lease, within a month.
     fn minutes_leased(bytes_at: impl Fn(u64) -> u64) -> Option<u64> {
-        let (started, bytes) = (Instant::now(), Arc::<AtomicU64>::default());
-        let (group, write_id) = (OmGroupId::FIRST, WriteId::default());
-        let mut read = OpenRead { group, write_id, bytes, started, seen: (0, started) };
+        let started = Instant::now();
+        let mut read = OpenRead::new(OmGroupId::FIRST, WriteId::default(), started);
         (0..30 * 24 * 60).find(|minute| {
             read.bytes.store(bytes_at(*minute), Ordering::Relaxed);
             !read.deserves_lease(started + MINUTE * *minute as u32)
@@ -223,6 +235,11 @@ mod tests {
     #[test]
     fn a_trickle_loses_its_lease_after_a_day() {
         assert_eq!(minutes_leased(|minute| minute), Some(24 * 60 + 1));
+    }
+
+    #[test]
+    fn a_fast_start_buys_a_trickle_no_more_than_a_day() {
+        assert_eq!(minutes_leased(|minute| (minute.min(5) << 40) + minute), Some(24 * 60 + 6));
     }
 
     #[test]

@@ -4,6 +4,10 @@
 //! Logging the leases would cost a Raft entry for each download, although they matter only if an
 //! object is deleted during one. So only the leader knows them, and a new leader erases nothing
 //! until the gateways have had the duration of a lease to renew theirs.
+//!
+//! Only a read that began before a block was freed can need it, so it is at least as old as the
+//! grace period when the block is due. Much younger reads get no lease. Otherwise a popular object
+//! would forever hold the parts that its upload has discarded, which belong to the same write.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +31,7 @@ fn outage_ms(grace_ms: u64) -> u64 {
 pub(crate) struct ReadLeases {
     /// When this replica became the leader.
     since_ms: u64,
-    /// When each lease expires. There is an entry for each large object that was read within the
-    /// duration of a lease.
+    /// When each lease expires. There is an entry for each object with a long read.
     expiries: Mutex<BTreeMap<WriteId, u64>>,
 }
 
@@ -37,9 +40,14 @@ impl ReadLeases {
         Self { since_ms: steady_ms(), expiries: Mutex::default() }
     }
 
-    pub(crate) fn renew(&self, writes: &[WriteId], grace_ms: u64) {
-        let expires_ms = steady_ms() + outage_ms(grace_ms).max(LEASE_MIN_MS);
-        self.expiries.lock().extend(writes.iter().map(|write_id| (*write_id, expires_ms)));
+    /// Renews the leases of these writes. Each comes with the age of its oldest read.
+    pub(crate) fn renew(&self, writes: &[(WriteId, u64)], grace_ms: u64) {
+        let lease_ms = outage_ms(grace_ms).max(LEASE_MIN_MS);
+        let expires_ms = steady_ms() + lease_ms;
+        // The margin is for the time between a read's lookup and its first byte.
+        let old =
+            writes.iter().filter(|(_, age_ms)| age_ms.saturating_add(lease_ms) >= grace_ms / 2);
+        self.expiries.lock().extend(old.map(|(write_id, _)| (*write_id, expires_ms)));
     }
 
     /// Whether the gateways have had time to renew the leases of the previous leader.
@@ -58,5 +66,22 @@ impl ReadLeases {
     pub(crate) fn forget_expired(&self) {
         let now_ms = steady_ms();
         self.expiries.lock().retain(|_, expires_ms| *expires_ms > now_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_read_that_may_outlast_the_grace_period_gets_a_lease() {
+        const MINUTE_MS: u64 = 60_000;
+        for (age, grace, is_covered) in
+            [(1, 60, false), (30, 60, true), (0, 1, false), (0, 0, true)]
+        {
+            let (leases, write_id) = (ReadLeases::new(), WriteId::default());
+            leases.renew(&[(write_id, age * MINUTE_MS)], grace * MINUTE_MS);
+            assert_eq!(leases.covers(write_id), is_covered, "{age} of {grace} minutes");
+        }
     }
 }

@@ -33,7 +33,7 @@ mod slow {
             objects.push((GetLayout { bucket: bucket.clone(), write_id, from: 0 }, entries));
         }
         let [(read, read_entries), (other, other_entries)] = &objects[..] else { unreachable!() };
-        let renew = RenewReadLeases { group: OmGroupId::FIRST, writes: vec![read.write_id] };
+        let renew = RenewReadLeases { group: OmGroupId::FIRST, writes: vec![(read.write_id, 0)] };
         fixture.call(renew.clone()).await.unwrap();
 
         let keys = Vec::from(["read", "other"].map(|name| (key(name), WriteCondition::None)));

@@ -166,6 +166,6 @@ pub const READ_LEASES_PER_CALL_MAX: usize = 4096;
 pub struct RenewReadLeases {
     /// The OM group of the objects.
     pub group: OmGroupId,
-    /// At most [`READ_LEASES_PER_CALL_MAX`].
-    pub writes: Vec<WriteId>,
+    /// At most [`READ_LEASES_PER_CALL_MAX`], each with the age of its oldest read in milliseconds.
+    pub writes: Vec<(WriteId, u64)>,
 }

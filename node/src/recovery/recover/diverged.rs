@@ -35,11 +35,17 @@ pub(in crate::recovery) async fn take_over(
         let name = assessment.group.name();
         let plan = assessment.plan.as_ref().context("there is no plan")?;
         ensure!(plan.is_intact(), "the metadata of {name} is damaged");
-        if let Some(outlines) = outlines.get(name) {
-            assessment.verify(outlines, recovery.remote.as_ref())?;
-            // These entries are given up knowingly, so a disk that names one is no cause for doubt.
-            assessment.evidence.extend(outlines.iter().map(|(node, it)| (node.clone(), it.end)));
-        }
+        let remote = recovery.remote.as_ref();
+        let outlines = match outlines.get(name) {
+            Some(outlines) => {
+                assessment.verify_unchanged(outlines, remote).map(|()| outlines.clone())
+            }
+            // SCM has not stopped, so its other replicas may have continued without this one.
+            None => assessment.current_outlines(remote).await,
+        }?;
+        assessment.verify_complete(&outlines)?;
+        // These entries are given up knowingly, so a disk that names one is no cause for doubt.
+        assessment.evidence.extend(outlines.into_iter().map(|(node, it)| (node, it.end)));
     }
     recovery.run(true, true).await.map(drop)
 }
@@ -74,16 +80,31 @@ impl GroupAssessment {
         self.plan.as_ref().is_some_and(|it| is_fence || it.contains(at) || it.supersedes(at))
     }
 
-    /// Fails unless the plan has every change that is known, and the replicas on the other nodes
-    /// are still as `outlines` describes them.
-    fn verify(&self, outlines: &Outlines, remote: Option<&Remote>) -> anyhow::Result<()> {
-        let name = self.group.name();
+    /// Fails unless the plan has every change that these replicas or a disk know of.
+    fn verify_complete(&self, outlines: &Outlines) -> anyhow::Result<()> {
         let mut positions = extents(outlines).chain(self.evidence.iter().map(|(_, at)| *at));
         ensure!(
             positions.all(|at| has_changes_up_to(|it| self.keeps(it), outlines, at)),
-            "the metadata of {name} lacks changes that a disk knows of"
+            "the metadata of {} lacks changes that a disk knows of",
+            self.group.name()
         );
+        Ok(())
+    }
 
+    /// Returns the outlines of all replicas on the other nodes.
+    async fn current_outlines(&self, remote: Option<&Remote>) -> anyhow::Result<Outlines> {
+        let Some(remote) = remote else { return Ok(Outlines::new()) };
+        let outlines = fetch_outlines(&remote.nodes, &remote.surveys, self.group).await;
+        for (node, info) in remote.replicas(self.group) {
+            let has_replied = outlines.iter().any(|(_, it)| it.raft_id == info.raft_id);
+            ensure!(has_replied, "node {node} has not described its {}", self.group.name());
+        }
+        Ok(outlines)
+    }
+
+    /// Fails unless the replicas on the other nodes are still as `outlines` describes them.
+    fn verify_unchanged(&self, outlines: &Outlines, remote: Option<&Remote>) -> anyhow::Result<()> {
+        let name = self.group.name();
         let Some(remote) = remote else { return Ok(()) };
         for (node, _) in outlines.iter().filter(|(node, _)| *node != remote.nodes.own.name) {
             ensure!(remote.surveys.values().any(|it| it.node == *node), "node {node} is down");

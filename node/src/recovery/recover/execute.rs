@@ -39,7 +39,7 @@ use crate::config::{Config, Group};
 use crate::disks::blocking::on_disk;
 use crate::disks::discovery::DirectoryInfo;
 use crate::disks::disk::name_of;
-use crate::disks::inventory::{self, is_empty, quarantine, quarantine_contents, write_watermark};
+use crate::disks::inventory::{is_empty, quarantine, quarantine_contents, write_watermark};
 use crate::disks::list::{member_on, names_in, replica_dir};
 use crate::disks::shared_files::{copy_shared_files, read_shared_files};
 use crate::disks::watermarks::groups_in;
@@ -123,9 +123,14 @@ impl Recovery {
             let Some((address, disk, ..)) = wanted else { continue };
             let group = assessment.group.name().to_owned();
             let dir = self.target(assessment).path.join(format!("{FETCHED_PREFIX}{group}"));
-            let io =
-                on_disk(move || inventory::delete(&dir).and_then(|()| Ok(fs::open_own_dir(&dir)?)))
-                    .await?;
+            let io = on_disk(move || {
+                // If this transfer fails, an earlier one may be the best copy that is left.
+                if fs::is_dir(&dir) && !is_empty(&dir) {
+                    quarantine(&dir, clock::now_ms())?;
+                }
+                Ok(fs::open_own_dir(&dir)?)
+            })
+            .await?;
 
             let (stub, backup) =
                 (remote.nodes.stub(address), ListBackupFiles { disk: disk.clone(), group });

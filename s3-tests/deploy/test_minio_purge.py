@@ -35,7 +35,7 @@ def interrupt(ours, **plan):
     next((drive / "box/folder/large").glob("*/part.1")).unlink()
 
 
-@pytest.mark.parametrize("plan", [{"verified": 6}, {}])
+@pytest.mark.parametrize("plan", [{"era_floor": 0}, {}])
 def test_a_resumed_cleanup_reads_our_copies_again(volume, plan):
     _, ours = volume(1, two_buckets)
     interrupt(ours.start().wait_healthy(), **plan)
@@ -44,7 +44,7 @@ def test_a_resumed_cleanup_reads_our_copies_again(volume, plan):
 
 def test_a_resumed_cleanup_keeps_the_originals_of_damaged_copies(volume):
     _, ours = volume(1, two_buckets)
-    interrupt(ours.start().wait_healthy(), verified=6)
+    interrupt(ours.start().wait_healthy(), era_floor=0)
 
     for file, offset in find_on_disk(ours, OBJECTS["third"][1000:1100]):
         flip(file, offset)
@@ -53,15 +53,17 @@ def test_a_resumed_cleanup_keeps_the_originals_of_damaged_copies(volume):
 
 def test_a_resumed_cleanup_does_not_trust_a_recovery_that_lacks_objects(volume, tmp_path):
     _, ours = volume(1, two_buckets)
-    interrupt(ours.start().wait_healthy(), verified=6)
+    interrupt(ours.start().wait_healthy(), era_floor=0)
     client_of(ours).delete_object(Bucket="second", Key="small")
+    # The number of versions is the same again.
+    client_of(ours).put_object(Bucket="second", Key="new", Body=b"new")
     ours.run(f"admin backup {tmp_path / 'backup'}")
     ours.stop()
 
     recover = f"recover {' '.join(ours.words)}"
     ours.run(f"{recover} --only {tmp_path / 'backup'} --yes --open")
     ours.start().run(f"{recover} --confirm")
-    assert "lacks 1 imported version" in ours.wait_healthy().refused_cleanup()
+    assert "may lack imported versions" in ours.wait_healthy().refused_cleanup()
 
 
 def fill_up(drive):

@@ -11,8 +11,9 @@
 //!
 //! Once deleting has begun, MinIO's files can no longer be compared. So the result is first written
 //! to the drives as a *plan*. A later run relies on it only for parts 2 and 3 as they were then: it
-//! checks that MinIO has not run since, reads all of the store's copies again, and repeats parts 1
-//! and 4. Every run requires a healthy store that tolerates as many disk failures as MinIO did.
+//! checks that MinIO has not run since, reads all of the store's copies again, repeats part 1, and
+//! refuses if the metadata has been recovered since. Every run requires a healthy store that
+//! tolerates as many disk failures as MinIO did.
 //!
 //! A full drive has no room for the plan. It then gets a hard link of that name, which says only
 //! that a proof was made, and the plan follows as soon as deleting has freed a block.
@@ -141,8 +142,7 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
     let (source, unfinished, verification) = if is_resumed {
         note("an earlier cleanup was interrupted; reading all objects again");
         let deletion = read_plan(&paths, &s3).await?;
-        let mut found = Box::pin(ImportVerification::of_copies(&s3, &deletion.buckets)).await?;
-        found.absent = deletion.verified.unwrap_or_default().saturating_sub(found.verified);
+        let found = Box::pin(ImportVerification::of_copies(&s3, &deletion.buckets)).await?;
         (None, Some(deletion), found)
     } else {
         note("comparing the store with MinIO's files, which reads all objects");
@@ -151,8 +151,7 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
         (Some(source), None, found)
     };
     require_intact(&verification)?;
-    let is_counted = unfinished.as_ref().is_none_or(|deletion| deletion.verified.is_some());
-    require_no_loss(&status, is_counted.then_some(verification.absent))?;
+    require_no_loss(&status, unfinished.as_ref(), verification.absent)?;
     require_redundancy(&status, &record, &paths)?;
 
     let summary = summary(&verification, is_resumed, &record);
@@ -179,7 +178,7 @@ async fn clean_up(args: &CleanupArgs, server: &Server, context: &CliContext) -> 
         None => {
             let buckets = open_unchanged(&record, &paths).await?.store().buckets()?;
             let buckets = buckets.into_iter().map(|bucket| bucket.name).collect();
-            Deletion { buckets, verified: Some(verification.verified) }
+            Deletion { buckets, era_floor: era_floor(&status) }
         }
     };
     require_redundancy(&context.api.call(GetStatus {}).await?, &record, &paths)?;
@@ -345,15 +344,25 @@ fn require_redundancy(
     Ok(())
 }
 
+/// Returns a number that grows with each recovery of the store's metadata.
+fn era_floor(status: &ClusterStatus) -> u64 {
+    status.raft_groups().map(|group| group.recovery.era_floor).max().unwrap_or(0)
+}
+
 /// Fails if imported versions may have been lost in a recovery, instead of deleted by clients.
-/// `absent` is `None` if their number is unknown.
-fn require_no_loss(status: &ClusterStatus, absent: Option<u64>) -> anyhow::Result<()> {
-    let is_recovered = status.raft_groups().any(|group| group.recovery.era_floor > 0);
-    let lack = match absent {
-        Some(0) => return Ok(()),
-        _ if !is_recovered => return Ok(()),
-        Some(absent) => format!("lacks {}", count(absent, "imported version")),
-        None => "may lack imported versions".to_owned(),
+fn require_no_loss(
+    status: &ClusterStatus,
+    unfinished: Option<&Deletion>,
+    absent: u64,
+) -> anyhow::Result<()> {
+    let lack = match unfinished {
+        Some(plan) if plan.era_floor != era_floor(status) => {
+            "may lack imported versions".to_owned()
+        }
+        None if absent > 0 && era_floor(status) > 0 => {
+            format!("lacks {}", count(absent, "imported version"))
+        }
+        _ => return Ok(()),
     };
     Err(refusal(format!(
         "the store {lack}, and its metadata has been recovered. If the recovery lost them, \
@@ -402,7 +411,7 @@ async fn read_plan(drives: &[PathBuf], s3: &S3Client) -> anyhow::Result<Deletion
         names.extend(entries.iter().filter_map(|it| Some(it.file_name()?.to_str()?.to_owned())));
     }
     let buckets = s3.list_buckets().await?.into_iter().map(|bucket| bucket.name);
-    Ok(Deletion { buckets: buckets.filter(|name| names.contains(name)).collect(), verified: None })
+    Ok(Deletion { buckets: buckets.filter(|name| names.contains(name)).collect(), era_floor: 0 })
 }
 
 /// Deletes on all drives concurrently. Returns the directories that remain.

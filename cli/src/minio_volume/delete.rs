@@ -31,9 +31,9 @@ const DEPTH_MAX: usize = 520;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Deletion {
     pub(super) buckets: Vec<String>,
-    /// How many imported versions the store had then, if that is known.
+    /// Identifies the last recovery of the store's metadata before the proof. 0 stands for none.
     #[serde(default)]
-    pub(super) verified: Option<u64>,
+    pub(super) era_floor: u64,
 }
 
 impl Deletion {

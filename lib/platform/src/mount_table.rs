@@ -1,6 +1,6 @@
 //! Finds the mount and the storage pool of a path in Linux's mount table.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::makedev;
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,6 +10,8 @@ use crate::system::kernel_text;
 /// An entry of the kernel's mount table.
 pub(crate) struct Mount {
     pub(crate) point: String,
+    /// The directory of the file system that appears at `point`.
+    root: String,
     /// What is mounted: a device such as `/dev/sda1`, or a ZFS dataset such as `tank/data`.
     pub(crate) source: String,
     file_system: String,
@@ -20,15 +22,23 @@ pub(crate) struct Mount {
 impl Mount {
     /// Finds the mount that holds a canonical path. `table` has the format of
     /// `/proc/self/mountinfo`.
-    fn find(table: &str, path: &Path) -> Option<Self> {
+    pub(crate) fn find(table: &str, path: &Path) -> Option<Self> {
         let parse = |line: &str| {
-            let mut fields = line.split(' ').map(|field| field.replace(r"\040", " "));
-            let (device, point) = (parse_device(&fields.nth(2)?)?, fields.nth(1)?);
+            let mut fields = line.split(' ').map(unescape);
+            let device = parse_device(&fields.nth(2)?)?;
+            let (root, point) = (fields.next()?, fields.next()?);
             fields.find(|field| field == "-")?;
             let (file_system, source) = (fields.next()?, fields.next()?);
-            path.starts_with(&point).then_some(Self { point, source, file_system, device })
+            path.starts_with(&point).then_some(Self { point, root, source, file_system, device })
         };
+        // Of several mounts at one place, the last is on top.
         table.lines().filter_map(parse).max_by_key(|mount| mount.point.len())
+    }
+
+    /// Returns where a canonical path below this mount is within its file system.
+    pub(crate) fn locate(&self, path: &Path) -> Option<PathBuf> {
+        let rest = path.strip_prefix(&self.point).ok()?;
+        Some(Path::new(&self.root).components().chain(rest.components()).collect())
     }
 
     /// Returns a number that identifies the pool, if this is ZFS or Btrfs. Each dataset or
@@ -51,6 +61,12 @@ pub(crate) fn mount_of(path: &Path) -> Option<Mount> {
 /// Returns a number that all datasets of a ZFS pool share, or all subvolumes of a Btrfs file system.
 pub(crate) fn pool_number(path: &Path) -> Option<u64> {
     mount_of(path)?.pool()
+}
+
+/// Decodes the octal escapes of the kernel's mount table and of `/etc/fstab`.
+pub(crate) fn unescape(field: &str) -> String {
+    let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
+    escapes.iter().fold(field.to_owned(), |text, (code, letter)| text.replace(code, letter))
 }
 
 /// Parses `MAJOR:MINOR`.
@@ -83,5 +99,16 @@ mod tests {
         assert_eq!(pool("/tank/xfs/data"), None);
         assert_eq!(pool("/srv"), None);
         assert_eq!([pool("/mnt/one"), pool("/mnt/two/data")], [parse_device("0:40"); 2]);
+    }
+
+    #[test]
+    fn the_innermost_and_topmost_mount_counts() {
+        let table = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                     2 1 8:1 /mnt/disk /data rw - ext4 /dev/sda1 rw\n\
+                     3 2 8:16 /store /data rw - xfs /dev/sdb rw\n";
+        let located =
+            |path| Mount::find(table, Path::new(path)).unwrap().locate(Path::new(path)).unwrap();
+        assert_eq!(located("/data/om"), Path::new("/store/om"));
+        assert_eq!(located("/database"), Path::new("/database"));
     }
 }

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{current, mount_point};
+use crate::mount_table::{Mount, unescape};
 
 /// Returns the mount point of a file system that `/etc/fstab` lists above a path, and that is not
 /// mounted. The path need not exist.
@@ -20,7 +21,8 @@ pub fn missing_mount(path: &Path) -> Option<PathBuf> {
 /// In a container, a directory of the host is always a mount point. But the host's `/mnt/disk/data`
 /// is `/data` of the disk while that is mounted, and `/mnt/disk/data` of the system disk otherwise.
 pub fn path_in_file_system(dir: &Path) -> Option<PathBuf> {
-    locate(&read_table("/proc/self/mountinfo")?, &current().canonicalize(dir).ok()?)
+    let (table, real) = (read_table("/proc/self/mountinfo")?, current().canonicalize(dir).ok()?);
+    Mount::find(&table, &real)?.locate(&real)
 }
 
 fn read_table(file: &str) -> Option<String> {
@@ -44,27 +46,9 @@ fn configured_in(table: &str) -> impl Iterator<Item = PathBuf> {
         let (source, target) = (fields.next()?, fields.next()?);
         let mut options = fields.nth(1).unwrap_or_default().split(',');
         let is_bind = options.any(|option| ["bind", "rbind"].contains(&option));
-        (!source.starts_with('#') && target.starts_with('/') && !is_bind).then(|| unescape(target))
+        (!source.starts_with('#') && target.starts_with('/') && !is_bind)
+            .then(|| unescape(target).into())
     })
-}
-
-/// Looks a canonical path up in the text of a proc_pid_mountinfo(5).
-fn locate(table: &str, path: &Path) -> Option<PathBuf> {
-    let mounts = table.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(3).map(unescape);
-        let (root, target) = (fields.next()?, fields.next()?);
-        Some((root, path.strip_prefix(target).ok()?))
-    });
-
-    // Of several mounts at one place, the last is on top.
-    let (root, rest) = mounts.rev().min_by_key(|(_, rest)| rest.components().count())?;
-    Some(root.components().chain(rest.components()).collect())
-}
-
-/// Decodes the octal escapes that both tables use.
-fn unescape(field: &str) -> PathBuf {
-    let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
-    escapes.iter().fold(field.to_owned(), |text, (code, letter)| text.replace(code, letter)).into()
 }
 
 #[cfg(test)]
@@ -80,15 +64,5 @@ mod tests {
                      /dev/sdc /short";
         let found = Vec::from_iter(configured_in(table));
         assert_eq!(found, ["/mnt/my disk", "/short"].map(PathBuf::from));
-    }
-
-    #[test]
-    fn the_innermost_and_topmost_mount_counts() {
-        let table = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
-                     2 1 8:1 /mnt/disk /data rw - ext4 /dev/sda1 rw\n\
-                     3 2 8:16 /store /data rw - xfs /dev/sdb rw\n";
-        let located = |path| locate(table, Path::new(path)).unwrap();
-        assert_eq!(located("/data/om"), Path::new("/store/om"));
-        assert_eq!(located("/database"), Path::new("/database"));
     }
 }

@@ -82,6 +82,6 @@ WORKDIR /data
 # S3, operators, internal, console.
 EXPOSE 9000 9001 9002 9003
 ENTRYPOINT ["ferrozone"]
-CMD ["server", "/data"]
+CMD ["server", "--default-dir", "/data"]
 COPY --from=build /source/licenses /usr/share/doc/ferrozone
 COPY --from=build /source/ferrozone /usr/local/bin/ferrozone

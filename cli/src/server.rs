@@ -60,6 +60,10 @@ pub(crate) struct ServerArgs {
     /// The data directory, as an alternative to DIR.
     #[arg(long, value_name = "DIR", conflicts_with = "directories")]
     data_dir: Option<PathBuf>,
+    /// The data directory if no variable or configuration file applies, instead of
+    /// ./ferrozone-data. It is meant for the default command of a container image.
+    #[arg(long, value_name = "DIR")]
+    default_dir: Option<PathBuf>,
     /// Allow several directories on one device. By default they are assumed to be mount points
     /// whose disks are not mounted.
     #[arg(long, env = "FERROZONE_ONE_DEVICE", value_parser = FalseyValueParser::new())]
@@ -167,7 +171,8 @@ impl ServerArgs {
 /// Runs the server until a signal stops it.
 pub(crate) fn run(mut args: ServerArgs) -> anyhow::Result<ExitCode> {
     let compat = args.compat.clone().map(|name| ("FERROZONE_NODE__COMPAT".to_owned(), name));
-    let environment = Environment::with(compat.into_iter().chain(args.minio.variables()));
+    let mut environment = Environment::with(compat.into_iter().chain(args.minio.variables()));
+    environment.default_dir = args.default_dir.take();
     args.complete(&environment)?;
 
     let store = args.temporary.then(TemporaryStore::create).transpose().context(SetupError)?;
@@ -230,7 +235,7 @@ fn configure(
         bail!("MinIO options, such as --address and --console-address, need --compat minio");
     }
     if config.is_minio() {
-        crate::minio::check(&config, !directories.is_empty())?;
+        crate::minio::check(&config, !directories.is_empty() || environment.default_dir.is_some())?;
         if minio_volume::locate(&mut config) {
             // The import decrypts with this key.
             config.ignored_variables.retain(|name| !name.starts_with("MINIO_KMS_SECRET_KEY"));

@@ -56,6 +56,17 @@ def test_directories_are_obeyed(host, variables, flags, expected):
     assert "nothing to recover" in host(f"{variables} ferrozone recover {flags}")
 
 
+def test_variables_win_over_the_default_of_an_image_unless_it_has_a_store(host):
+    server = f"{SERVER} --default-dir data"
+    run_once(host, f"FERROZONE_DISKS=d1,d2 {server}")
+    assert stores(host) == ["d1", "d2"]
+
+    run_once(host, server)
+    assert stores(host) == ["d1", "d2", "data"]
+    log = refusal(host, f"FERROZONE_DATA_DIR=other {server}")
+    assert f"would abandon the existing store in {host.home / 'data'}" in log
+
+
 def test_flags_win(host):
     variables = "FERROZONE_DATA_DIR=one FERROZONE_DISKS=a,b FERROZONE_TEMPORARY=1"
     variables += " FERROZONE_CONFIG=absent.toml FERROZONE_S3_ADDR=127.0.0.2:0"

@@ -232,7 +232,7 @@ pub struct Tolerance {
     /// then.
     #[serde(default)]
     pub disks_without_loss: u32,
-    /// How many nodes may fail at once without a stop, each with its whole machine.
+    /// The number of nodes that can fail, each with its whole machine, while the store keeps serving.
     pub nodes: u32,
     /// How many nodes may be stopped at once while their machines keep running. It exceeds `nodes`
     /// only if nodes share a machine.

@@ -31,25 +31,34 @@ const OTHERS: [&str; 7] = [
     "FERROZONE_SECRET_KEY",
 ];
 
-/// The variables of this process. Of two with the same name, the later one counts.
-pub(crate) struct Environment(Vec<(String, String)>);
+/// What chooses a store if no flag does.
+pub(crate) struct Environment {
+    /// The variables of this process. Of two with the same name, the later one counts.
+    variables: Vec<(String, String)>,
+    /// The data directory if neither a variable nor a configuration file applies.
+    pub(super) default_dir: Option<PathBuf>,
+}
 
 impl Environment {
     /// Returns the variables of the process, followed by those that stand for flags.
     pub(crate) fn with(flags: impl IntoIterator<Item = (String, String)>) -> Self {
         let text = |it: std::ffi::OsString| it.to_string_lossy().into_owned();
         let own = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        Self(own.chain(flags).collect())
+        Self { variables: own.chain(flags).collect(), default_dir: None }
     }
 
     /// Returns the value of a variable, unless it is empty.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().rfind(|it| it.0 == name).map(|it| it.1.as_str()).filter(|it| !it.is_empty())
+        self.variables
+            .iter()
+            .rfind(|it| it.0 == name)
+            .map(|it| it.1.as_str())
+            .filter(|it| !it.is_empty())
     }
 
     /// Returns the variables, except those that choose a store.
     pub(super) fn without_store(&self) -> impl Iterator<Item = (String, String)> {
-        self.0.iter().filter(|(name, _)| !OF_STORE.contains(&name.as_str())).cloned()
+        self.variables.iter().filter(|(name, _)| !OF_STORE.contains(&name.as_str())).cloned()
     }
 
     /// Returns the configuration file: that of the flag, or else that of the variable.
@@ -65,9 +74,16 @@ impl Environment {
     ) -> anyhow::Result<Config> {
         let file = self.config_file(flag);
         let load = |directories: &[PathBuf]| {
-            Config::load_with_directories(file.as_deref(), self.0.iter().cloned(), directories)
+            Config::load_with_directories(
+                file.as_deref(),
+                self.variables.iter().cloned(),
+                directories,
+            )
         };
-        let mut config = load(directories)?;
+        let is_chosen = !directories.is_empty()
+            || file.is_some()
+            || [DATA_DIR_VARIABLE, DISKS_VARIABLE].iter().any(|name| self.get(name).is_some());
+        let mut config = load(if is_chosen { directories } else { self.default_dir.as_slice() })?;
 
         // To other commands, any one disk stands for the whole server.
         if let Some(dir) = self.get(DATA_DIR_VARIABLE).map(PathBuf::from)
@@ -103,7 +119,10 @@ impl Environment {
         chosen: Option<&Config>,
     ) -> anyhow::Result<()> {
         // A configuration that is valid only with the variables has never started without them.
-        let without = |file| Config::load_with_directories(file, self.without_store(), &[]).ok();
+        let without = |file: Option<&Path>| {
+            let default = if file.is_none() { self.default_dir.as_slice() } else { &[] };
+            Config::load_with_directories(file, self.without_store(), default).ok()
+        };
         let file = self.config_file(flag);
         let files = [Some(flag), (file.as_deref() != flag).then_some(file.as_deref())];
 
@@ -136,7 +155,7 @@ impl Environment {
     /// Returns the variables that name other directories than the flags, which have won.
     pub(super) fn overridden(&self, config: &Config) -> Vec<&'static str> {
         let is_unused = |dir: &Path| !uses(config, dir);
-        let of_disks = self.0.iter().filter(|(name, _)| name == DISKS_VARIABLE).cloned();
+        let of_disks = self.variables.iter().filter(|(name, _)| name == DISKS_VARIABLE).cloned();
         let has_other_disks = self.get(DISKS_VARIABLE).is_some()
             && Config::load(None, of_disks).is_ok_and(|it| it.all_disks().any(|it| is_unused(it)));
         let has_other_dir = self.get(DATA_DIR_VARIABLE).map(Path::new).is_some_and(is_unused);
@@ -159,10 +178,10 @@ impl Environment {
         let text = provision.map(std::fs::read_to_string).transpose()?.unwrap_or_default();
         let is_quoted =
             |name: &&str| ['"', '\''].iter().any(|it| text.contains(&format!("{it}{name}{it}")));
-        let of_file = self.0.iter().map(|(name, _)| name.as_str()).filter(is_quoted);
+        let of_file = self.variables.iter().map(|(name, _)| name.as_str()).filter(is_quoted);
 
         let accepted = Vec::from_iter(of_flags.chain(OTHERS).chain(of_file));
-        node::config::reject_unknown_variables(&self.0, &accepted)
+        node::config::reject_unknown_variables(&self.variables, &accepted)
     }
 }
 

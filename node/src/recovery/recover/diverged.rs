@@ -40,6 +40,8 @@ pub(in crate::recovery) async fn take_over(
             Some(outlines) => {
                 assessment.verify_unchanged(outlines, remote).map(|()| outlines.clone())
             }
+            // An interrupted takeover has verified SCM, and then fenced its other replicas.
+            None if assessment.is_fenced() => continue,
             // SCM has not stopped, so its other replicas may have continued without this one.
             None => assessment.current_outlines(remote).await,
         }?;
@@ -78,6 +80,11 @@ impl GroupAssessment {
             && at.leader == at.era.id
             && at.index == at.era.floor * consensus::ENTRIES_PER_MS;
         self.plan.as_ref().is_some_and(|it| is_fence || it.contains(at) || it.supersedes(at))
+    }
+
+    /// Returns whether a recovery has begun an era after that of the plan.
+    fn is_fenced(&self) -> bool {
+        self.evidence.iter().any(|(_, at)| at.era.floor > self.end().era.floor)
     }
 
     /// Fails unless the plan has every change that these replicas or a disk know of.

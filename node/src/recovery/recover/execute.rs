@@ -39,13 +39,15 @@ use crate::config::{Config, Group};
 use crate::disks::blocking::on_disk;
 use crate::disks::discovery::DirectoryInfo;
 use crate::disks::disk::name_of;
-use crate::disks::inventory::{is_empty, quarantine, quarantine_contents, write_watermark};
+use crate::disks::inventory::{self, is_empty, quarantine, quarantine_contents, write_watermark};
 use crate::disks::list::{member_on, names_in, replica_dir};
 use crate::disks::shared_files::{copy_shared_files, read_shared_files};
 use crate::disks::watermarks::groups_in;
 use crate::disks::{data_dir, mount_record};
 use crate::role_config;
 
+/// Name prefix of the directory that receives a backup, until the transfer is complete.
+const FETCHING_PREFIX: &str = "fetching-";
 /// The safety margin added to the era's floor if the clock is behind: about 50 days in
 /// milliseconds.
 const NUMBERS_SKIPPED: u64 = 1 << 32;
@@ -122,15 +124,12 @@ impl Recovery {
             let wanted = assessment.to_fetch.as_ref().or(assessment.with_keys.as_ref());
             let Some((address, disk, ..)) = wanted else { continue };
             let group = assessment.group.name().to_owned();
-            let dir = self.target(assessment).path.join(format!("{FETCHED_PREFIX}{group}"));
-            let io = on_disk(move || {
-                // If this transfer fails, an earlier one may be the best copy that is left.
-                if fs::is_dir(&dir) && !is_empty(&dir) {
-                    quarantine(&dir, clock::now_ms())?;
-                }
-                Ok(fs::open_own_dir(&dir)?)
-            })
-            .await?;
+            let [partial, dir] = [FETCHING_PREFIX, FETCHED_PREFIX]
+                .map(|prefix| self.target(assessment).path.join(format!("{prefix}{group}")));
+            let new = partial.clone();
+            let io =
+                on_disk(move || inventory::delete(&new).and_then(|()| Ok(fs::open_own_dir(&new)?)))
+                    .await?;
 
             let (stub, backup) =
                 (remote.nodes.stub(address), ListBackupFiles { disk: disk.clone(), group });
@@ -153,6 +152,16 @@ impl Recovery {
                     offset += bytes.len() as u64;
                 }
             }
+            drop(io);
+
+            // The source of an earlier transfer may be gone, so that copy is kept too.
+            let install = move || {
+                if fs::is_dir(&dir) {
+                    quarantine(&dir, clock::now_ms())?;
+                }
+                fs::current().rename(&partial, &dir).context("keep the backup")
+            };
+            on_disk(install).await?;
         }
         let Self { config, identity, options, local, groups, .. } = self;
         drop((local, groups));

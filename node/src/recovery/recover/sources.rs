@@ -38,7 +38,7 @@ use crate::recovery::backup_file;
 
 /// Name prefix of the directory in which a recovery builds a replica.
 pub(super) const STAGING_PREFIX: &str = "recovering-";
-/// Name prefix of the directory that receives a backup from another node.
+/// Name prefix of the directory with a backup from another node.
 pub(super) const FETCHED_PREFIX: &str = "fetched-";
 /// How long a recovery listens for other nodes. Without a leader, each calls every five seconds.
 const LISTEN_DURATION: Duration = Duration::from_secs(8);

@@ -60,8 +60,8 @@ pub(crate) struct ServerArgs {
     /// The data directory, as an alternative to DIR.
     #[arg(long, value_name = "DIR", conflicts_with = "directories")]
     data_dir: Option<PathBuf>,
-    /// The data directory if no variable or configuration file applies, instead of
-    /// ./ferrozone-data. It is meant for the default command of a container image.
+    /// The data directory if nothing else specifies one, instead of ./ferrozone-data. It is meant
+    /// for the default command of a container image.
     #[arg(long, value_name = "DIR")]
     default_dir: Option<PathBuf>,
     /// Allow several directories on one device. By default they are assumed to be mount points

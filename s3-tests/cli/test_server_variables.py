@@ -61,7 +61,8 @@ def test_variables_win_over_the_default_of_an_image_unless_it_has_a_store(host):
     run_once(host, f"FERROZONE_DISKS=d1,d2 {server}")
     assert stores(host) == ["d1", "d2"]
 
-    run_once(host, server)
+    (host.home / "node.toml").write_text('log = "info"')
+    run_once(host, f"FERROZONE_CONFIG=node.toml {server}")
     assert stores(host) == ["d1", "d2", "data"]
     log = refusal(host, f"FERROZONE_DATA_DIR=other {server}")
     assert f"would abandon the existing store in {host.home / 'data'}" in log

@@ -35,7 +35,7 @@ const OTHERS: [&str; 7] = [
 pub(crate) struct Environment {
     /// The variables of this process. Of two with the same name, the later one counts.
     variables: Vec<(String, String)>,
-    /// The data directory if neither a variable nor a configuration file applies.
+    /// The data directory if neither a variable nor the configuration file specifies one.
     pub(super) default_dir: Option<PathBuf>,
 }
 
@@ -74,16 +74,9 @@ impl Environment {
     ) -> anyhow::Result<Config> {
         let file = self.config_file(flag);
         let load = |directories: &[PathBuf]| {
-            Config::load_with_directories(
-                file.as_deref(),
-                self.variables.iter().cloned(),
-                directories,
-            )
+            self.load_with(file.as_deref(), self.variables.clone(), directories)
         };
-        let is_chosen = !directories.is_empty()
-            || file.is_some()
-            || [DATA_DIR_VARIABLE, DISKS_VARIABLE].iter().any(|name| self.get(name).is_some());
-        let mut config = load(if is_chosen { directories } else { self.default_dir.as_slice() })?;
+        let mut config = load(directories)?;
 
         // To other commands, any one disk stands for the whole server.
         if let Some(dir) = self.get(DATA_DIR_VARIABLE).map(PathBuf::from)
@@ -103,6 +96,25 @@ impl Environment {
         Ok(config)
     }
 
+    /// Loads a configuration. If nothing specifies a directory, it gets `default_dir`.
+    fn load_with(
+        &self,
+        file: Option<&Path>,
+        variables: Vec<(String, String)>,
+        directories: &[PathBuf],
+    ) -> anyhow::Result<Config> {
+        let load = |it| Config::load_with_directories(file, variables.iter().cloned(), it);
+        let config = load(directories)?;
+        let absolute = |dir: &Path| std::path::absolute(dir).ok();
+        let built_in = absolute(&Config::default().data_dir);
+        let is_unspecified =
+            directories.is_empty() && config.all_disks().any(|dir| absolute(dir) == built_in);
+        match is_unspecified && self.default_dir.is_some() {
+            true => load(self.default_dir.as_slice()),
+            false => Ok(config),
+        }
+    }
+
     /// Fails if `FERROZONE_TEMPORARY` would take the place of a permanent store.
     pub(super) fn check_temporary(&self) -> anyhow::Result<()> {
         if let Some(name) = OF_STORE.iter().find(|name| self.get(name).is_some()) {
@@ -119,10 +131,7 @@ impl Environment {
         chosen: Option<&Config>,
     ) -> anyhow::Result<()> {
         // A configuration that is valid only with the variables has never started without them.
-        let without = |file: Option<&Path>| {
-            let default = if file.is_none() { self.default_dir.as_slice() } else { &[] };
-            Config::load_with_directories(file, self.without_store(), default).ok()
-        };
+        let without = |file| self.load_with(file, self.without_store().collect(), &[]).ok();
         let file = self.config_file(flag);
         let files = [Some(flag), (file.as_deref() != flag).then_some(file.as_deref())];
 

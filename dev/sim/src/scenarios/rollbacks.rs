@@ -77,6 +77,23 @@ async fn expect_stopped(run: &Run, keys: &Keys, when: &str) {
     }
 }
 
+/// Recovers the last of these voters that is not told to defer to another. Even images of one
+/// moment differ by the entries that were on their way.
+async fn recover_newest(run: &Rc<Run>, voters: &[NodeIndex]) {
+    for &node in voters.iter().rev() {
+        run.cluster.stop(node).await;
+        match run.cluster.recover(node, || false).await {
+            Ok(()) => return,
+            Err(error) if error.to_string().contains("has newer metadata") => {
+                run.cluster.start(node);
+                sleep(SETTLE).await;
+            }
+            Err(error) => return run.violation(format!("the recovery has failed: {error:#}")),
+        }
+    }
+    run.violation("each voter refers the recovery to another".to_owned());
+}
+
 /// Restores all voters of a group from one image, and removes the witnesses once they have stopped
 /// it. In the odd cases, the voters elect a leader before any witness runs. The last two cases end
 /// with the return of one current voter instead of a recovery.
@@ -114,11 +131,12 @@ pub(crate) async fn witness_leaves(run: &Rc<Run>, group: OmGroupId, case: u64) {
     sleep(SETTLE).await;
     expect_stopped(run, &keys, "after a second rollback").await;
 
-    cluster.stop(nodes[2]).await;
     let is_recovered = case < 2;
-    match is_recovered {
-        true => recover(run, nodes[2]).await,
-        false => mount(run, &current),
+    if is_recovered {
+        recover_newest(run, &nodes).await;
+    } else {
+        cluster.stop(nodes[2]).await;
+        mount(run, &current);
     }
     switch_on(run, &nodes);
     sleep(SETTLE).await;
@@ -180,6 +198,8 @@ pub(crate) async fn images_differ(run: &Rc<Run>, group: OmGroupId, case: u64) {
     switch_on(run, &witnesses);
     keys.wait_for_write(run).await;
     within(run, "voters are missing", START_TIMEOUT, audit::converged).await;
+    // The images also lack blocks. Repair must find that out before the audit reads them.
+    sleep(SETTLE).await;
     within(run, "replicas are not whole", REPAIR_TIMEOUT, audit::intact).await;
     keys.check(run, Instant::now(), &[]).await;
 }

@@ -103,6 +103,9 @@ struct Args {
     /// With --scenarios: runs at most this many cases of each scenario, evenly spaced.
     #[arg(long, requires = "scenarios")]
     cases: Option<NonZeroU64>,
+    /// With --scenarios: runs one of several equal parts of the cases, such as 2/3.
+    #[arg(long, requires = "scenarios", value_parser = parse_part)]
+    part: Option<(usize, usize)>,
     /// Lists the planted bugs.
     #[arg(long, group = "what")]
     list_bugs: bool,
@@ -128,6 +131,11 @@ struct Args {
     jobs: usize,
 }
 
+fn parse_part(text: &str) -> Result<(usize, usize), &'static str> {
+    let numbers = text.split_once('/').and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
+    numbers.filter(|(part, parts)| (1..=*parts).contains(part)).ok_or("write a part such as 2/3")
+}
+
 fn parse_range(text: &str) -> Result<Range<u64>> {
     let (first, end) = text.split_once("..").context("seeds are a range: 0..2000")?;
     Ok(first.parse()?..end.parse()?)
@@ -150,7 +158,8 @@ fn main() -> Result<ExitCode> {
     } else if let Some(bugs) = &args.planted {
         planted::check(bugs, args.jobs, args.record)?
     } else if args.scenarios {
-        run_scenarios(args.jobs, args.cases.unwrap_or(NonZeroU64::MAX))?
+        let cases_max = args.cases.unwrap_or(NonZeroU64::MAX);
+        run_scenarios(args.jobs, cases_max, args.part.unwrap_or((1, 1)))?
     } else {
         wire::planted::BUGS.iter().for_each(|(name, what)| println!("{name:32} {what}"));
         true
@@ -243,13 +252,18 @@ fn run_many(seeds: Range<u64>, args: &Args) -> Result<bool> {
         && !lacks_coverage)
 }
 
-fn run_scenarios(jobs: usize, cases_max: NonZeroU64) -> Result<bool> {
+fn run_scenarios(
+    jobs: usize,
+    cases_max: NonZeroU64,
+    (part, parts): (usize, usize),
+) -> Result<bool> {
     let cases_of = |&scenario: &Scenario| {
         let all = scenario.cases();
         let chosen = all.min(cases_max.get());
         (0..chosen).map(move |index| (scenario, 1 + index * all / chosen))
     };
-    let cases: Vec<_> = Scenario::value_variants().iter().flat_map(cases_of).collect();
+    let cases = Scenario::value_variants().iter().flat_map(cases_of);
+    let cases: Vec<_> = cases.skip(part - 1).step_by(parts).collect();
     let passed = in_parallel(jobs, &cases, |(scenario, seed)| {
         let name = name_of(scenario);
         let outcome = run_seed(*seed, &[format!("--scenario={name}")])?;

@@ -205,7 +205,9 @@ pub(crate) const STAGES: &[Stage] = &[
     // These differ in every run. The simulator prints them.
     full("fresh-seeds", Work::Simulator(&["--fresh 10"])),
     // Only the scenarios that try every combination of disks have more cases.
-    full("scenarios", Work::Simulator(&["--scenarios --cases 15"])),
+    full("scenarios-1", Work::Simulator(&["--scenarios --cases 15 --part 1/3"])),
+    full("scenarios-2", Work::Simulator(&["--scenarios --cases 15 --part 2/3"])),
+    full("scenarios-3", Work::Simulator(&["--scenarios --cases 15 --part 3/3"])),
     release("simulator-long", Work::Simulator(RELEASE_SEEDS)),
     // A simulator that finds nothing proves nothing, so it must catch each planted bug.
     full("planted-bugs", Work::Simulator(&["--planted"])),

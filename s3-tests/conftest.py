@@ -216,6 +216,7 @@ def client_environment(server, tmp_path):
     return {
         **kept,
         "HOME": str(tmp_path),
+        "XDG_CACHE_HOME": f"{tmp_path}-cache",
         "AWS_ACCESS_KEY_ID": servers.ROOT_ACCESS_KEY,
         "AWS_SECRET_ACCESS_KEY": servers.ROOT_SECRET_KEY,
         "AWS_DEFAULT_REGION": servers.REGION,

@@ -77,7 +77,10 @@ impl AtomicFile {
         part.push(format!(".{version}.part"));
         let path = directory(target).join(part);
 
-        let file = File::options().read(true).append(true).create(true).mode(mode).open(&path);
+        // Others can predict the name, and so plant a link there.
+        let mut options = File::options();
+        options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+        let file = options.read(true).append(true).create(true).mode(mode).open(&path);
         let file = file.with_context(|| format!("open {}", path.display()))?;
         if file.try_lock().is_err() {
             bail!("another program is writing {}", path.display());

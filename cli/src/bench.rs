@@ -31,6 +31,7 @@ use anyhow::{Context, bail};
 use bytesize::ByteSize;
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
+use node::config::Span;
 use platform::watch;
 use wire::names::BucketName;
 
@@ -83,7 +84,7 @@ pub(crate) struct BenchArgs {
     /// Duration of each measurement. Operations in progress at its end are completed and counted
     /// [default: 10s, without --requests].
     #[arg(long)]
-    duration: Option<jiff::SignedDuration>,
+    duration: Option<Span>,
 
     /// Number of operations per measurement. With --duration, whichever comes first.
     #[arg(long)]
@@ -133,7 +134,7 @@ pub(crate) struct BenchArgs {
 
     /// Request timeout.
     #[arg(long, default_value = "5m")]
-    timeout: jiff::SignedDuration,
+    timeout: Span,
 
     #[command(flatten)]
     server: ConnectionArgs,

@@ -42,6 +42,7 @@ pub(crate) use self::files::{is_same_port, is_this_machine};
 use self::profile::Profile;
 use self::registry::{RunningServer, has_endpoints};
 use self::variables::{path_variable, variable};
+use crate::connection::variables::secret_variable;
 use crate::output::usage;
 use crate::show::{printable, quoted};
 
@@ -607,14 +608,14 @@ impl Server {
         }
 
         let (Some(id), Some(secret)) =
-            (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"))
+            (secret_variable("AWS_ACCESS_KEY_ID"), secret_variable("AWS_SECRET_ACCESS_KEY"))
         else {
             return Err(usage(format!(
                 "there is no access key for {url}: set AWS_ACCESS_KEY_ID and \
                  AWS_SECRET_ACCESS_KEY, or specify the server's files with --data-dir or --config"
             )));
         };
-        let token = variable("AWS_SESSION_TOKEN").map(Secret);
+        let token = secret_variable("AWS_SESSION_TOKEN").map(Secret);
         Ok(AccessKey { id, secret: Secret(secret), token, region: self.region() })
     }
 

@@ -3,6 +3,8 @@
 //! All commands share three things (docs/reference/cli.md): `address` parses `s3://`, `connection`
 //! finds the server, and `output` has `--json` and the exit codes.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests read their own files"))]
+
 mod address;
 mod admin;
 mod api;
@@ -15,19 +17,24 @@ mod doctor;
 mod env;
 mod help;
 mod iam;
+mod input;
+mod json;
 mod login;
 mod manual;
 mod mc;
 mod minio;
+mod minio_env;
 mod minio_volume;
 mod output;
 mod owner;
+mod point_in_time;
 mod provision;
 mod ready;
 mod recover;
 mod restart;
 mod s3;
 mod server;
+mod setting;
 mod show;
 mod snapshot_client;
 mod stat;

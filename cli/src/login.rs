@@ -22,6 +22,7 @@ use wire::cluster::join::Fingerprint;
 use wire::om::Secret;
 
 use crate::connection::profile::Profile;
+use crate::connection::variables::secret_variable;
 use crate::connection::variables::variable;
 use crate::connection::{Server, has_one_candidate};
 use crate::output::{not_found, print_result, usage};
@@ -209,10 +210,14 @@ fn next_port(s3: &Endpoint, needs_tls: bool) -> String {
 
 /// Returns the access key, its secret and its session token.
 fn credentials(given: Option<String>) -> anyhow::Result<(String, String, Option<String>)> {
-    let id = match (given, variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
+    let id = match (
+        given,
+        secret_variable("AWS_ACCESS_KEY_ID"),
+        secret_variable("AWS_SECRET_ACCESS_KEY"),
+    ) {
         (Some(id), ..) => id,
         (None, Some(id), Some(secret)) if !std::io::stdin().is_terminal() => {
-            return Ok((id, secret, variable("AWS_SESSION_TOKEN")));
+            return Ok((id, secret, secret_variable("AWS_SESSION_TOKEN")));
         }
         _ => prompt("Access key", false)?,
     };
@@ -231,7 +236,7 @@ fn prompt(what: &str, is_secret: bool) -> anyhow::Result<String> {
         input.lock().take(LINE_BYTES_MAX).read_line(&mut line)?;
     }
 
-    match line.trim_end_matches(['\r', '\n']) {
+    match platform::user_file::trim_secret(&line) {
         "" => Err(usage(format!("no {} was given", what.to_lowercase()))),
         line => Ok(line.to_owned()),
     }

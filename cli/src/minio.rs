@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use clap::Args;
-use node::config::Config;
+use node::config::{Config, parse_switch};
 
 /// The flags of `minio server`.
 #[derive(Debug, Args)]
@@ -79,17 +79,16 @@ impl MinioFlags {
 /// Nobody reads the warnings of a container that is healthy.
 pub(crate) fn check(config: &Config, has_directory: bool) -> anyhow::Result<()> {
     for name in &config.ignored_variables {
-        let value = std::env::var(name).unwrap_or_default().to_lowercase();
-        let advice = match (name.as_str(), value.as_str()) {
+        let switch = parse_switch(&std::env::var(name).unwrap_or_default());
+        let advice = match (name.as_str(), switch) {
             ("MINIO_VOLUMES", _) if !config.is_temporary => {
                 "It specifies different directories from the command line"
             }
-            ("MINIO_CONFIG_ENV_FILE", _) => "Put the variables of that file into the environment",
-            ("MINIO_KMS_AUTO_ENCRYPTION", "on" | "true" | "1") => {
+            ("MINIO_KMS_AUTO_ENCRYPTION", Ok(true)) => {
                 "Objects would be stored without encryption. To enable it, see \
                  docs/guides/encryption.md"
             }
-            ("MINIO_API_ROOT_ACCESS", "off" | "false" | "0") => {
+            ("MINIO_API_ROOT_ACCESS", Ok(false)) => {
                 "The root user cannot be disabled. Set a random password for it instead"
             }
             _ => continue,

@@ -140,6 +140,7 @@ impl Owner {
     }
 
     fn account(self) -> Option<Account> {
+        #[expect(clippy::disallowed_methods, reason = "the system writes this file")]
         let accounts = std::fs::read_to_string("/etc/passwd").ok()?;
         accounts.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
             [name, _, uid, gid, _, home, ..] if uid.parse() == Ok(self.uid) => {

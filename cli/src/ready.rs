@@ -60,6 +60,7 @@ pub(crate) fn ask(socket: &Path) -> anyhow::Result<()> {
     let stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     let mut answer = String::new();
+    #[expect(clippy::disallowed_methods, reason = "the server writes this text")]
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).context("it is not responding")?;
     ensure!(!answer.starts_with(WAITING), "it is {}", answer.trim_end());
     ensure!(answer == ANSWER, "another program is listening there");

@@ -6,6 +6,7 @@
 //!
 //! Not here: what ends a series of restarts that do not help (`consensus`).
 
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,11 +29,18 @@ fn execute_again() {
         return;
     }
 
+    let error = execute_with(&[]);
+    tracing::warn!(%error, "could not re-execute the binary");
+}
+
+/// Replaces the process by a new run with further variables. Returns why that has failed.
+pub(crate) fn execute_with(variables: &[(&str, &str)]) -> io::Error {
+    let mut error = io::ErrorKind::NotFound.into();
     // The program's path comes first, because `ps` shows its last part as the process's name.
     for path in platform::system::program_paths() {
         let mut arguments = std::env::args_os();
         let name = arguments.next().unwrap_or_default();
-        let error = Command::new(&path).arg0(name).args(arguments).exec();
-        tracing::warn!(%error, path = %path.display(), "could not re-execute the binary");
+        error = Command::new(&path).arg0(name).args(arguments).envs(variables.to_vec()).exec();
     }
+    error
 }

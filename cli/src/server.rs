@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use clap::builder::FalseyValueParser;
+use node::config::parse_switch_variable;
 use node::config::{Config, Role, Secret};
 use node::identity::CredentialsOrigin;
 use node::join::{JoinOptions, parse_address};
@@ -66,7 +66,7 @@ pub(crate) struct ServerArgs {
     default_dir: Option<PathBuf>,
     /// Allow several directories on one device. By default they are assumed to be mount points
     /// whose disks are not mounted.
-    #[arg(long, env = "FERROZONE_ONE_DEVICE", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "FERROZONE_ONE_DEVICE", value_parser = parse_switch_variable)]
     one_device: bool,
     /// Configuration file (docs/reference/configuration.md) [default: FERROZONE_CONFIG].
     #[arg(long, value_name = "FILE")]
@@ -101,7 +101,7 @@ pub(crate) struct ServerArgs {
     peers: Vec<HostPort>,
     /// Create a new cluster on empty disks, even if this machine appears to belong to an existing
     /// one.
-    #[arg(long, env = "FERROZONE_NEW_CLUSTER")]
+    #[arg(long, env = "FERROZONE_NEW_CLUSTER", value_parser = parse_switch_variable)]
     new_cluster: bool,
     /// Buckets to create, owned by the root user.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', env = "FERROZONE_BUCKETS")]
@@ -125,7 +125,7 @@ pub(crate) struct ServerArgs {
     #[arg(conflicts_with_all = ["advertise", "join", "join_file"])]
     temporary: bool,
     /// Stop when standard input is closed, so that the server never outlives its parent process.
-    #[arg(long, env = "FERROZONE_STOP_WITH_STDIN", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "FERROZONE_STOP_WITH_STDIN", value_parser = parse_switch_variable)]
     stop_with_stdin: bool,
     // It comes last, because its heading applies to all later options.
     #[command(flatten)]
@@ -148,14 +148,11 @@ impl ServerArgs {
         let has_store =
             self.config.is_some() || self.data_dir.is_some() || !self.directories.is_empty();
         let value = environment.get(TEMPORARY_VARIABLE).filter(|_| !has_store && !self.temporary);
-        self.temporary |= match value.map(str::to_lowercase).as_deref() {
-            None | Some("0" | "false" | "no" | "off") => false,
-            Some("1" | "true" | "yes" | "on") => {
-                self.check_temporary(environment).context(SetupError)?;
-                true
-            }
-            Some(_) => return Err(usage(format!("{TEMPORARY_VARIABLE} must be true or false"))),
-        };
+        let is_temporary = parse_switch_variable(value.unwrap_or_default());
+        if is_temporary.map_err(|_| usage(format!("{TEMPORARY_VARIABLE} must be true or false")))? {
+            self.check_temporary(environment).context(SetupError)?;
+            self.temporary = true;
+        }
         Ok(())
     }
 
@@ -235,6 +232,7 @@ fn configure(
         bail!("MinIO options, such as --address and --console-address, need --compat minio");
     }
     if config.is_minio() {
+        crate::minio_env::apply()?;
         crate::minio::check(&config, !directories.is_empty() || environment.default_dir.is_some())?;
         if minio_volume::locate(&mut config) {
             // The import decrypts with this key.

@@ -8,6 +8,7 @@
 //!
 //! Not here: the columns (each command).
 
+pub(crate) use admin_api::time_text as time;
 use bytesize::ByteSize;
 use comfy_table::{CellAlignment, ContentArrangement, Table};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -57,12 +58,13 @@ fn lines(text: &str) -> String {
     text.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
-/// Replaces control characters by escapes.
+/// Replaces control characters by escapes, including those that reorder or break a line.
 pub(crate) fn printable(text: &str) -> String {
-    match text.chars().any(char::is_control) {
+    let is_hidden = |letter: char| letter.is_control() || wire::text::is_layout_control(letter);
+    match text.chars().any(is_hidden) {
         true => text
             .chars()
-            .flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] })
+            .flat_map(|c| if is_hidden(c) { c.escape_default().collect() } else { vec![c] })
             .collect(),
         false => text.to_owned(),
     }
@@ -143,12 +145,10 @@ pub(crate) fn short(id: &impl ToString) -> String {
     id.to_string().chars().take(8).collect()
 }
 
-/// Formats a point in time in UTC.
-pub(crate) fn time(ms: UnixMs) -> String {
-    i64::try_from(ms)
-        .ok()
-        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
-        .map_or_else(|| ms.to_string(), |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string())
+/// Formats a time that a server has sent in ISO 8601.
+pub(crate) fn server_time(text: &str) -> String {
+    let ms = text.parse().ok().and_then(|it: jiff::Timestamp| it.as_millisecond().try_into().ok());
+    ms.map_or_else(|| printable(text), time)
 }
 
 /// Quotes a word for a POSIX shell.

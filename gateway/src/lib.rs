@@ -63,7 +63,7 @@ pub use delivery::minio::EventOrigin;
 pub use delivery::{Alert, send_alert, send_test_event};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
-pub use protocol::bucket_config::lifecycle::read_file as read_lifecycle_file;
+pub use protocol::bucket_config::lifecycle::read_document as read_lifecycle_document;
 #[doc(hidden)]
 pub use protocol::fuzz::is_valid_document;
 pub use protocol::object::encoded_word::decode as decode_encoded_words;

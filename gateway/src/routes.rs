@@ -30,8 +30,8 @@ use crate::bucket::config::encryption::ENCRYPTION;
 use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::website::WEBSITE;
 use crate::bucket::config::{
-    self, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block,
-    subscriptions, versioning,
+    self, lifecycle, logging, mirror_record, object_lock, ownership_controls, policy,
+    public_access_block, subscriptions, versioning,
 };
 use crate::bucket::{
     acl, basics, list_buckets, list_objects, list_uploads, list_versions, minio, snapshots, watch,
@@ -482,6 +482,10 @@ const ROUTES: &[Route] = routes! {
         PUT => PutBucketMetricsConfiguration [PutMetricsConfiguration] not_built;
         DELETE => DeleteBucketMetricsConfiguration [PutMetricsConfiguration] not_built;
     }
+    Bucket "mirrorRecord" {
+        GET => GetMirrorRecord [ListBucket] mirror_record::get;
+        PUT => PutMirrorRecord [PutBucketTagging] mirror_record::put;
+    }
     Bucket "notification" {
         GET => GetBucketNotificationConfiguration [GetBucketNotification]
             subscriptions::get_notification;
@@ -924,8 +928,9 @@ mod tests {
     /// Returns docs/reference/s3-compatibility.md.
     fn compatibility() -> String {
         let mut operations = BTreeMap::new();
-        // Our operations on snapshots have a page of their own.
-        for route in ROUTES.iter().filter(|route| route.subresource != "snapshots") {
+        // These extensions are described with their features.
+        let is_listed = |route: &&Route| !matches!(route.subresource, "snapshots" | "mirrorRecord");
+        for route in ROUTES.iter().filter(is_listed) {
             let support = match route.handler_name.replace(' ', "").as_str() {
                 "not_built" => "no",
                 "config::default" | "config::missing" => "reports no configuration",

@@ -21,8 +21,9 @@ use crate::state::buckets::schema::{
 use crate::state::cluster::schema::{
     ClockRow, DefaultsRow, HISTORY, META, META_ALERTS, META_CLOCK, META_COPIED,
     META_DEFAULT_CHOSEN, META_DEFAULTS, META_DOUBT, META_FIRST_COUNTED_SNAPSHOT, META_GROUPS,
-    META_HANDOVER, META_JOIN_TOKENS, META_LIFECYCLE, META_RATE_LIMITS, META_RECONCILIATION,
-    META_ROOT_KEY, META_VERSION_ID_KEY, REQUEST, SESSION, SESSION_NONCE, SessionRow, WORK, WorkRow,
+    META_HANDOVER, META_JOIN_TOKENS, META_LIFECYCLE, META_PROVISIONING, META_RATE_LIMITS,
+    META_RECONCILIATION, META_ROOT_KEY, META_VERSION_ID_KEY, REQUEST, SESSION, SESSION_NONCE,
+    SessionRow, WORK, WorkRow,
 };
 use crate::state::command::Command;
 use crate::state::credentials::schema::{
@@ -58,6 +59,9 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         META if row_key == META_DEFAULT_CHOSEN => text::<bool>(table, row_key, value),
         META if row_key == META_FIRST_COUNTED_SNAPSHOT => text::<u64>(table, row_key, value),
         META if row_key == META_RATE_LIMITS => text::<wire::om::RateLimits>(table, row_key, value),
+        META if row_key == META_PROVISIONING => {
+            text::<wire::om::ProvisioningRecords>(table, row_key, value)
+        }
         META if row_key == META_JOIN_TOKENS => text::<wire::om::JoinTokens>(table, row_key, value),
         META if row_key == META_ROOT_KEY => text::<RootKeyRow>(table, row_key, value),
         META if row_key == META_ALERTS => {

@@ -152,9 +152,10 @@ def test_an_account_is_declared_with_its_names_and_keys(store):
     )
     assert outcome(first.s3.list_objects, Bucket=by_email) == OK
 
-    # It keeps its buckets under a new name. Its old key goes only with --prune.
+    # It keeps its buckets under a new name. The key of another file goes only with --prune.
     own = first.new_bucket()
     renamed = ACCOUNT.replace('"R. Reports"', "Sales").replace("reports-1", "reports-2")
+    renamed = 'name = "sales"\n' + renamed
     store.apply(renamed)
     # This request shows the gateway that it knows an old name.
     assert first.writes(own) == OK
@@ -169,16 +170,15 @@ def test_an_account_takes_nothing_of_another(store):
     store.apply(ACCOUNT)
     first_id = store.root.s3.list_buckets()["Owner"]["ID"]
     for old, new, part in [
-        ('secret_env = "CI_SECRET"', 'secret_file = "secret"', "exists with another secret"),
         ("reports-1", servers.ALT_ACCESS_KEY, "belongs to the account"),
         ("reports-1", servers.ROOT_ACCESS_KEY, "key of the server's configuration"),
         ('"R. Reports"', "ALT", "is taken by the account"),
         ("reports@example.org", "alt@example.com", "is taken by the account"),
         ('"reports"', f'"{first_id}"', "is the first account"),
     ]:
-        assert part in store.apply(ACCOUNT.replace(old, new), code=3), new
+        assert part in store.apply('name = "other"\n' + ACCOUNT.replace(old, new), code=3), new
     anonymous = '[accounts.anybody]\ncanonical_id = "65a011a29cdf8ec533ec3d1ccaae921c"'
-    assert "meaning of its own" in store.apply(anonymous, code=1)
+    assert "meaning of its own" in store.apply('name = "other"\n' + anonymous, code=3)
     no_id = ACCOUNT.replace('canonical_id = "reports"', "")
     assert "need a canonical_id" in store.apply(no_id, code=1)
     assert store.plan(ACCOUNT) == NOTHING
@@ -187,7 +187,7 @@ def test_an_account_takes_nothing_of_another(store):
 def test_a_conflict_at_the_start_does_not_lock_an_account_out(make_store):
     store = make_store()
     assert store.start_with(ACCOUNT + '[accounts.root]\ncanonical_id = "takes-a-name"\n')
-    assert "was not applied" in store.server.log()
+    assert "applied only in part" in store.server.log()
     assert outcome(Caller(store.server, "reports-1", SECRET).s3.list_buckets) == OK
 
 
@@ -294,7 +294,7 @@ def test_every_field_arrives_and_is_exported(store, make_store):
     assert other.run("export") == exported.replace("versioning = false\n", "")
 
 
-def test_nothing_is_removed_without_prune_and_never_data(store):
+def test_only_prune_removes_what_another_file_declares_and_never_data(store):
     store.apply(EXAMPLE + REST + "[buckets.versions]\nversioning = true\n[buckets.upload]\n")
     s3, ci = store.root.s3, Caller(store.server, "ci-1", SECRET)
     s3.put_object(Bucket="www.site", Key="k", Body=b"")
@@ -304,8 +304,8 @@ def test_nothing_is_removed_without_prune_and_never_data(store):
     alt = Caller(store.server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
     alt.s3.create_bucket(Bucket="of-alt")
 
-    little = "[buckets.builds]\n[users.ci]\n"
-    assert store.apply(little) == NOTHING
+    little = 'name = "little"\n[buckets.builds]\n[users.ci]\n'
+    assert store.apply(little).endswith(NOTHING)
     assert ci.writes("builds", "nightly/1") == OK
 
     said = store.apply(little, "--prune")
@@ -399,10 +399,11 @@ def test_a_policy_does_not_stop_the_start(make_store, denied):
 @pytest.mark.parametrize("hidden", ["s3:Get*", "s3:GetBucketVersioning"])
 def test_nor_does_a_setting_that_needs_a_forbidden_one(make_store, hidden):
     store = make_store()
-    assert store.start_with(guarded_bucket("1", [hidden, "s3:PutBucketVersioning"]))
+    guarded = guarded_bucket("1", [hidden, "s3:PutBucketVersioning"])
+    assert store.start_with(guarded)
     store.server.stop()
 
-    locked = "[buckets.bbb]\nversioning = true\nobject_lock.ObjectLockEnabled = 'Enabled'"
+    locked = guarded + "versioning = true\nobject_lock.ObjectLockEnabled = 'Enabled'"
     assert store.start_with(locked)
     assert "InvalidBucketState" in store.server.log()
 
@@ -441,7 +442,6 @@ FAULTS = [
     ("[buckets.bbb]\nobject_lock = { ObjectLockEnabled = 'Enabled', Rules = {} }", "Rules"),
 ]
 CONFLICTS = [
-    (user_with_key("ci", "ci-1"), "another secret"),
     (user_with_key("u", "ci-1"), "belongs to ci"),
     (user_with_key("u", "of-alt"), "belongs to the account"),
     (user_with_key("u", servers.ROOT_ACCESS_KEY), "configuration"),
@@ -455,7 +455,7 @@ CONFLICTS = [
 ]
 
 
-def test_a_faulty_file_changes_nothing(store):
+def test_a_faulty_file_changes_nothing_and_a_conflict_only_the_rest(store):
     store.apply(EXAMPLE)
     store.root.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
     alt = Caller(store.server, servers.ALT_ACCESS_KEY, servers.ALT_SECRET_KEY)
@@ -465,12 +465,17 @@ def test_a_faulty_file_changes_nothing(store):
     admin(store.server, "key", "disable", "of-alt", "--account", "alt")
     before = store.run("export")
 
-    for code, cases in [(1, FAULTS), (3, CONFLICTS)]:
-        for text, reason in cases:
-            said = store.apply(f"[groups.a-good-one]\n[buckets.a-good-one]\n{text}", code=code)
-            assert reason in said, text
+    good = "[groups.a-good-one]\n[buckets.a-good-one]\n"
+    for text, reason in FAULTS:
+        assert reason in store.apply(good + text, code=1), text
     assert "use S3 at" in store.apply("[groups.g]", "--endpoint", store.server.admin, code=4)
     assert store.run("export") == before
+
+    for number, (text, reason) in enumerate(CONFLICTS):
+        good = f'name = "other"\n[buckets.good-{number}]\n'
+        assert reason in store.apply(good + text, code=3), text
+        if "quota allows" not in reason:
+            store.root.s3.head_bucket(Bucket=f"good-{number}")
     assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/1") == OK
 
 
@@ -480,7 +485,9 @@ def test_what_an_operator_has_stopped_stays_stopped(store):
     admin(store.server, "bucket", "block", "builds")
     said = store.apply(EXAMPLE)
     assert "stays disabled" in said and "is blocked" in said and said.endswith(NOTHING)
-    assert store.plan(store.run("export"), "--prune").endswith(NOTHING)
+    exported = store.run("export")
+    assert store.plan('name = "copy"\n' + exported, "--prune").endswith(NOTHING)
+    assert "its settings cannot be withdrawn" in store.plan(exported, code=3)
 
 
 def test_a_server_is_provisioned_before_it_is_ready(make_store):
@@ -496,17 +503,17 @@ def test_a_server_is_provisioned_before_it_is_ready(make_store):
     store.server.stop()
     assert store.server.log().count(" provisioned") == 6
 
-    # A conflict changes nothing, and the store still serves.
-    assert store.start_with(user_with_key("ci", "ci-1"))
-    assert "was not applied" in store.server.log() and "another secret" in store.server.log()
+    # The store serves in spite of a conflict.
+    assert store.start_with(EXAMPLE + user_with_key("u", servers.ROOT_ACCESS_KEY))
+    assert store.server.log().count("applied only in part") == 1
     assert Caller(store.server, "ci-1", SECRET).writes("builds", "nightly/2") == OK
 
     # What an IAM user has changed cannot get admin actions, and no plan foresees that.
     store.root.new_user(allow("iam:*")).iam.create_user(UserName="monitor")
     store.server.stop()
     assert store.start_with("[users.monitor]\npolicies = ['admin-monitoring']")
-    assert "applied only in part" in store.server.log()
-    store.server.check_log(["was not applied", "applied only in part"])
+    assert store.server.log().count("applied only in part") == 2
+    store.server.check_log(["applied only in part"])
 
 
 def test_a_server_provisions_itself_over_tls(make_store, tmp_path):

@@ -36,3 +36,15 @@ def test_all_buckets_are_replicated_unless_that_would_do_harm(tmp_path, request)
     assert states == ["failed", "set up", "unchanged", "failed", "unchanged", "failed"], done
     assert done.returncode == 1
     assert second("ferrozone key list").count("@first-site") == 3
+
+    # S3 does not list the buckets of another account.
+    for bucket in ("expiring", "public", "used"):
+        first(f"ferrozone rb --force s3://{bucket} --data-dir data")
+    first("ferrozone account create team --data-dir data; ferrozone mb s3://theirs --data-dir data")
+    first(
+        command.replace(
+            "replicate-all --to far", "take-over s3://theirs --account team --data-dir data"
+        )
+    )
+    done = first.run(command)
+    assert done.returncode == 1 and "s3://theirs: skipped: it belongs to another" in done.stdout

@@ -3,7 +3,9 @@
 import contextlib
 import http.client
 import http.server
+import re
 import threading
+import urllib.parse
 
 
 @contextlib.contextmanager
@@ -37,3 +39,27 @@ def proxy(server, tamper, tamper_request=lambda path, body: body):
             yield f"http://127.0.0.1:{listener.server_port}"
         finally:
             listener.shutdown()
+
+
+def reordering(reorder):
+    """Returns a `tamper` function that passes the keys of each page of a listing to `reorder`,
+    which returns them in another order. The versions of a key stay together.
+    """
+    entry = re.compile(rb"<(Contents|Version|DeleteMarker)>.*?<Key>(.*?)</Key>.*?</\1>", re.DOTALL)
+
+    def tamper(path, body):
+        found = list(entry.finditer(body)) if "encoding-type=url" in path else []
+        if not found:
+            return body
+        by_key = {}
+        for match in found:
+            by_key.setdefault(urllib.parse.unquote_plus(match[2].decode()), []).append(match[0])
+        entries = b"".join(b"".join(by_key[key]) for key in reorder(list(by_key)))
+        return body[: found[0].start()] + entries + body[found[-1].end() :]
+
+    return tamper
+
+
+def by_folder(keys):
+    """Orders keys as SeaweedFS does: `docs/index.html` comes before `docs.html`."""
+    return sorted(keys, key=lambda key: key.split("/"))

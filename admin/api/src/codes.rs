@@ -138,6 +138,8 @@ pub enum ProblemCode {
     AccessLogFailing,
     /// A target does not accept alerts.
     AlertsFailing,
+    /// The last apply of a provisioning file had to skip some of its items.
+    ProvisioningConflict,
     /// The TLS certificate of a port expires soon.
     CertificateExpiring,
     /// The TLS certificate of a port has expired, or is not valid yet.

@@ -286,14 +286,14 @@ pub struct NewAccessKey {
 }
 
 /// Gives a user an access key and secret from another store. The user is created if it does not
-/// exist. The call is refused if anybody has a key with this id.
+/// exist. Unless it replaces a key, the call is refused if anybody has a key with this id.
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ImportAccessKey {
     /// The account. The default is the first one.
     pub account: Option<String>,
-    /// The user. It is empty for a service account of the account's root.
+    /// The user. It is empty for a service account or a replaced key of the account's root.
     pub user: String,
     /// The access key id.
     pub access_key: String,
@@ -307,6 +307,9 @@ pub struct ImportAccessKey {
     /// Whether the key is created disabled, so that it is never accepted until it is enabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_disabled: bool,
+    /// Whether it replaces the same user's key with this id, in one step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replacement: bool,
 }
 
 impl Endpoint for ImportAccessKey {

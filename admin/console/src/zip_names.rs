@@ -80,7 +80,8 @@ fn safe_component(name: &str) -> String {
     if name.chars().all(|character| ". ".contains(character)) {
         return "_".repeat(name.len().max(1));
     }
-    name.replace(|character: char| character == '\\' || character.is_control(), "_")
+    let is_unsafe = |it: char| it == '\\' || it.is_control() || wire::text::is_layout_control(it);
+    name.replace(is_unsafe, "_")
 }
 
 #[cfg(test)]
@@ -105,6 +106,7 @@ mod tests {
             ("X.pdf.", "C_/X.pdf.~11"),
             ("Y/in", "C_/Y/in"),
             ("y", "C_/y~13"),
+            ("a\u{202e}gpj.exe", "C_/a_gpj.exe"),
         ];
         for (key, name) in cases {
             assert_eq!(names.add(key, false), name);

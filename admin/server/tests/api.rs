@@ -233,6 +233,8 @@ impl OmService for FakeServices {
                 Q::PutRateLimits(_) => OmReply::PutRateLimits(()),
                 Q::ListJoinTokens(_) => OmReply::ListJoinTokens(Default::default()),
                 Q::PutJoinTokens(_) => OmReply::PutJoinTokens(()),
+                Q::ListProvisioning(_) => OmReply::ListProvisioning(Default::default()),
+                Q::RecordProvisioning(_) => OmReply::RecordProvisioning(()),
                 Q::ListTargets(_) => {
                     let settings = serde_json::json!({"kind": "nats", "url": "nats://host/s"});
                     let target =
@@ -705,6 +707,20 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ("PUT", "/api/v1/rate-limits", "/api/v1/rate-limits", r#"{"requests":5}"#, "om PutRateLimits"),
     ("POST", "/api/v1/join-tokens", "/api/v1/join-tokens", r#"{"valid_s":9}"#, "om PutJoinTokens"),
     ("DELETE", "/api/v1/join-tokens", "/api/v1/join-tokens", "", "om PutJoinTokens"),
+    (
+        "POST",
+        "/api/v1/provisioning-comparisons",
+        "/api/v1/provisioning-comparisons",
+        r#"{"file":"root/","content":1}"#,
+        "om ListProvisioning",
+    ),
+    (
+        "POST",
+        "/api/v1/provisioning-records",
+        "/api/v1/provisioning-records",
+        r#"{"file":"root/","declared":[1],"withdrawn":[]}"#,
+        "om RecordProvisioning",
+    ),
     ("POST", "/api/v1/cluster-key/rotate", "/api/v1/cluster-key/rotate", "{}", "node AdvanceKey"),
     ("GET", "/api/v1/damage", "/api/v1/damage", "", "om ListContainerKeys"),
     (

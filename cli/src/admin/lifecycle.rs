@@ -15,6 +15,8 @@ use wire::om::operator::{
 
 use crate::address::parse_bucket;
 use crate::api::CliContext;
+use crate::setting::{LIFECYCLE, Setting};
+
 use crate::show::{count, counter, fields, printable, size, span, table, until};
 
 /// Maximum number of examples shown for each rule.
@@ -74,9 +76,14 @@ async fn preview(
     let rules = match rules {
         None => None,
         Some(file) => {
-            let text = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
-            let rules = gateway::read_lifecycle_file(&text)
-                .map_err(|why| anyhow!("{}: {why}", file.display()))?;
+            let setting = Setting::named(LIFECYCLE);
+            let value = crate::setting::file::read(file, setting)?.value;
+            let read = || {
+                let xml =
+                    setting.xml_of(&toml::Value::try_from(value).context("it has no rules")?)?;
+                gateway::read_lifecycle_document(&xml).map_err(|why| anyhow!(why))
+            };
+            let rules = read().with_context(|| file.display().to_string())?;
             Some(rules)
         }
     };

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use admin_api::{ListTargetFailures, ListTargets, SetTarget, TargetFailure, TestTarget};
-use anyhow::{Context, bail};
+use anyhow::bail;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
@@ -19,7 +19,7 @@ use wire::om::{
 
 use super::word;
 use crate::api::CliContext;
-use crate::iam::key::{secret_of_file, secret_of_variable};
+use crate::input::{secret_of_file, secret_of_variable};
 use crate::output::usage;
 use crate::show::{count, printable, span, table, time};
 
@@ -194,10 +194,7 @@ impl TargetArgs {
             "the URL must start with http, https, nats, tls, redis, rediss, kafka or kafkas";
         let kind = kind.ok_or_else(|| usage(schemes))?;
 
-        let read = |file: PathBuf| {
-            std::fs::read_to_string(directory.join(&file))
-                .with_context(|| format!("read {}", file.display()))
-        };
+        let read = |file: PathBuf| crate::input::read_file(&directory.join(file));
         let (authorities, bandwidth) = (ca.map(read).transpose()?, bandwidth.map(|size| size.0));
         let settings = TargetSettings {
             kind,

@@ -109,7 +109,7 @@ pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<BenchCell>> {
     let operations = operations(args)?;
     let requests = args.requests;
     let duration = match args.duration {
-        Some(duration) => Some(Duration::try_from(duration)?),
+        Some(duration) => Some(duration.0),
         None => requests.is_none().then_some(DURATION_DEFAULT),
     };
 
@@ -190,9 +190,9 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     }
 
     if let Some(duration) = args.duration {
-        ensure!(duration.is_positive(), "--duration {duration}: must be greater than zero");
+        ensure!(!duration.0.is_zero(), "--duration must be greater than zero");
     }
-    ensure!(args.timeout.is_positive(), "--timeout {}: must be greater than zero", args.timeout);
+    ensure!(!args.timeout.0.is_zero(), "--timeout must be greater than zero");
     ensure!(args.requests != Some(0), "--requests 0: nothing to measure");
 
     if let Some(objects) = args.objects {

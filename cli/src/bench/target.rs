@@ -5,7 +5,6 @@
 //! are no buckets: the server makes directories as needed, or the operator has made them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, bail};
 use http_client::ClientTls;
@@ -52,7 +51,7 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<BenchSettings> {
 
     // A retry would hide a failure and lengthen a latency.
     config.attempts = 1;
-    config.response_timeout = Duration::try_from(args.timeout)?;
+    config.response_timeout = args.timeout.0;
     config.payload = match args.payload {
         PayloadArg::Signed => PayloadMode::Signed,
         PayloadArg::Unsigned => PayloadMode::Unsigned,

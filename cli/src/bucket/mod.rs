@@ -6,12 +6,11 @@
 //! anything is sent.
 //!
 //! Code map: `namespace` lists, creates and deletes buckets; `ownership` blocks and transfers them;
-//! `document` reads files; `public` makes a bucket public or private; `replication`
-//! prepares a target, and `second_site` one for each bucket.
+//! `public` makes a bucket public or private; `replication` prepares a target, and `second_site` one
+//! for each bucket.
 //!
-//! Not here: the requests for each setting (`provision::setting`).
+//! Not here: the requests for each setting (`setting`).
 
-mod document;
 mod namespace;
 mod ownership;
 mod public;
@@ -23,8 +22,8 @@ use std::process::ExitCode;
 
 use admin_api::{GetBucket, SetBucketQuota};
 use anyhow::Context;
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use node::config::Size;
+use clap::{ArgGroup, Args, Subcommand};
+use node::config::{Size, parse_switch};
 use s3_client::S3Client;
 use serde_json::{Map, Value, json};
 use wire::names::BucketName;
@@ -36,9 +35,10 @@ use crate::admin::target::arn_of;
 use crate::api::{CliContext, resolve_bucket, stored_bucket};
 use crate::connection::ConnectionArgs;
 use crate::output::{print_result, usage};
-use crate::provision::setting::{
-    NOTIFICATION, OBJECT_LOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK, REPLICATION, SETTINGS,
-    SNAPSHOTS, Setting, TAGS, VERSIONING, json_items,
+use crate::setting::file::SettingFile;
+use crate::setting::{
+    LIFECYCLE, NOTIFICATION, OBJECT_LOCK, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK, REPLICATION,
+    SETTINGS, SNAPSHOTS, Setting, TAGS, VERSIONING, json_items,
 };
 use crate::show::{fields, printable, size, used};
 use crate::snapshot_client::SnapshotClient;
@@ -105,14 +105,20 @@ enum SettingCommand {
         #[arg(value_parser = parse_bucket)]
         bucket: BucketName,
         /// "off" suspends versioning. Existing versions are kept.
-        state: Option<Switch>,
+        #[arg(value_name = "on|off", value_parser = parse_switch)]
+        state: Option<bool>,
+        /// Replace the setting with a document: JSON as printed by --json or the aws cli, or S3's
+        /// XML. Use - for standard input.
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["state"])]
+        file: Option<PathBuf>,
     },
     /// Allow or block anonymous read access to a bucket or folder.
     Public {
         /// s3://BUCKET or s3://BUCKET/FOLDER
         place: S3Address,
         /// "off" applies to the whole bucket and blocks all public access.
-        state: Option<Switch>,
+        #[arg(value_name = "on|off", value_parser = parse_switch)]
+        state: Option<bool>,
     },
     /// Expire old objects and versions with lifecycle rules.
     ///
@@ -166,6 +172,10 @@ enum SettingCommand {
         /// Remove the tags that this command does not set.
         #[arg(long)]
         clear: bool,
+        /// Replace the setting with a document: JSON as printed by --json or the aws cli, or S3's
+        /// XML. Use - for standard input.
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["tags", "clear"])]
+        file: Option<PathBuf>,
     },
     /// Allow cross-origin requests from browsers (CORS).
     Cors {
@@ -217,12 +227,6 @@ enum SettingCommand {
     OwnershipControls(DocumentArgs),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Switch {
-    On,
-    Off,
-}
-
 /// Arguments of a setting that is a document.
 #[derive(Debug, Args)]
 struct DocumentArgs {
@@ -245,31 +249,91 @@ struct BucketSetting<'a> {
     kind: &'static Setting,
 }
 
+/// A change of a setting's current value.
+type Edit = Box<dyn Fn(&mut Value)>;
+
+/// What a command does with a setting before it shows it.
+enum Request {
+    Nothing,
+    Replace(Value),
+    Read(PathBuf),
+    Edit(Edit),
+}
+
 impl<'a> BucketSetting<'a> {
     fn new(s3: &'a S3Client, bucket: &'a BucketName, field: &str) -> Self {
-        let kind = SETTINGS.iter().find(|kind| kind.field == field);
-        Self { s3, bucket, kind: kind.expect("each verb names a setting") }
+        Self { s3, bucket, kind: Setting::named(field) }
     }
 
     async fn read(&self) -> anyhow::Result<Value> {
-        Ok(match self.kind.read(self.s3, self.bucket).await? {
-            Some(toml::Value::String(policy)) => serde_json::from_str(&policy)?,
-            value => serde_json::to_value(value)?,
-        })
+        to_json(self.kind.read(self.s3, self.bucket).await?)
+    }
+
+    fn checked(&self, value: &Value) -> anyhow::Result<Option<toml::Value>> {
+        let checked = |value| self.kind.normalize(self.bucket, toml::Value::try_from(value)?);
+        let value = (!value.is_null()).then(|| checked(value)).transpose();
+        value.with_context(|| format!("the {} was not changed", self.name()))
     }
 
     async fn write(&self, value: &Value) -> anyhow::Result<()> {
-        let checked = |value| self.kind.normalize(self.bucket, toml::Value::try_from(value)?);
-        let value = (!value.is_null()).then(|| checked(value)).transpose();
-        let value = value.with_context(|| format!("the {} was not changed", self.name()))?;
-        self.kind.write(self.s3, self.bucket, value.as_ref()).await
+        self.kind.write(self.s3, self.bucket, self.checked(value)?.as_ref()).await
     }
 
-    /// Changes the setting if `change` is given, and shows it.
-    async fn run(&self, change: Option<Value>, is_json: bool) -> anyhow::Result<()> {
-        if let Some(value) = change {
-            self.write(&value).await?;
+    /// Edits the current value, without undoing a concurrent change.
+    async fn update(
+        &self,
+        mut edit: impl FnMut(&mut Value) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let change = |old: Option<toml::Value>| {
+            let before = to_json(old.clone())?;
+            let mut value = before.clone();
+            edit(&mut value)?;
+            if value == before { Ok(old) } else { self.checked(&value) }
+        };
+        self.kind.update(self.s3, self.bucket, change).await
+    }
+
+    async fn apply(&self, request: Request) -> anyhow::Result<()> {
+        match request {
+            Request::Nothing => Ok(()),
+            Request::Replace(value) => self.write(&value).await,
+            Request::Edit(edit) => {
+                self.update(|value| {
+                    edit(value);
+                    Ok(())
+                })
+                .await
+            }
+            Request::Read(file) => match crate::setting::file::read(&file, self.kind)? {
+                SettingFile { value: Value::Null, .. } => {
+                    Box::pin(self.apply(self.clearing())).await
+                }
+                SettingFile { value, headers } => {
+                    let value = self.checked(&value)?;
+                    self.kind.write_with(self.s3, self.bucket, value.as_ref(), headers).await
+                }
+            },
         }
+    }
+
+    /// Returns the request that removes the setting. S3 cannot delete a lock or versioning, so
+    /// these only stop protecting new versions.
+    fn clearing(&self) -> Request {
+        let inactive = match self.kind.field {
+            OBJECT_LOCK => json!({"ObjectLockEnabled": "Enabled"}),
+            VERSIONING => false.into(),
+            _ => return Request::Replace(Value::Null),
+        };
+        Request::Edit(Box::new(move |value| {
+            if !value.is_null() {
+                value.clone_from(&inactive);
+            }
+        }))
+    }
+
+    /// Changes the setting, and shows it.
+    async fn run(&self, request: Request, is_json: bool) -> anyhow::Result<()> {
+        self.apply(request).await?;
 
         let value = self.read().await?;
         let text = match self.kind.field {
@@ -282,36 +346,6 @@ impl<'a> BucketSetting<'a> {
         };
         let text: String = text.lines().map(|line| printable(line) + "\n").collect();
         print_result(is_json, &json!({"bucket": self.bucket, self.kind.field: value}), &text)
-    }
-
-    /// Runs the verb of a document. `of_flags` is the value that its own flags ask for.
-    async fn run_document(
-        &self,
-        args: &DocumentArgs,
-        of_flags: Option<Value>,
-        is_json: bool,
-    ) -> anyhow::Result<()> {
-        let change = match &args.file {
-            Some(file) => Some(document::read(file, self.kind.field == POLICY)?),
-            // S3 cannot delete this setting. A lock without a rule protects no new version.
-            None if args.clear && self.kind.field == OBJECT_LOCK => {
-                let is_enabled = !self.read().await?.is_null();
-                is_enabled.then(|| json!({"ObjectLockEnabled": "Enabled"}))
-            }
-            None if args.clear => Some(Value::Null),
-            None => of_flags,
-        };
-        self.run(change, is_json).await
-    }
-
-    /// Returns the document with one more rule. It replaces a rule with the same id.
-    async fn with_rule(&self, element: &str, rule: Value) -> anyhow::Result<Value> {
-        let mut document = self.read().await?;
-        let mut rules = json_items(document[element].take());
-        rules.retain(|other| ["ID", "Id"].iter().any(|id| other[id] != rule[id]));
-        rules.push(rule);
-        document[element] = rules.into();
-        Ok(document)
     }
 
     fn name(&self) -> String {
@@ -339,6 +373,23 @@ impl<'a> BucketSetting<'a> {
     }
 }
 
+fn to_json(value: Option<toml::Value>) -> anyhow::Result<Value> {
+    Ok(match value {
+        Some(toml::Value::String(policy)) => serde_json::from_str(&policy)?,
+        value => serde_json::to_value(value)?,
+    })
+}
+
+/// Returns the request that adds a rule to a document. It replaces a rule with the same id.
+fn adding(element: &'static str, rule: Value) -> Request {
+    Request::Edit(Box::new(move |document| {
+        let mut rules = json_items(document[element].take());
+        rules.retain(|other| ["ID", "Id"].iter().any(|id| other[id] != rule[id]));
+        rules.push(rule.clone());
+        document[element] = rules.into();
+    }))
+}
+
 /// Runs a command.
 pub(crate) async fn run(args: BucketArgs) -> anyhow::Result<ExitCode> {
     match args.command {
@@ -362,54 +413,48 @@ async fn run_setting(server: &ConnectionArgs, command: SettingCommand) -> anyhow
         SettingCommand::Public { place, state } => {
             return public::run(s3, &place, state, is_json).await;
         }
-        SettingCommand::Versioning { bucket, state } => {
-            let change = state.map(|state| (state == Switch::On).into());
-            return BucketSetting::new(s3, &bucket, VERSIONING).run(change, is_json).await;
+        SettingCommand::Versioning { bucket, state, file } => {
+            let request = state.map(|is_on| Request::Replace(is_on.into()));
+            (VERSIONING, DocumentArgs { bucket, file, clear: false }, request)
         }
-        SettingCommand::Tags { bucket, tags, clear } => {
-            let setting = BucketSetting::new(s3, &bucket, TAGS);
-            if tags.is_empty() {
-                return setting.run(clear.then_some(Value::Null), is_json).await;
-            }
-            let mut all = if clear { Value::Null } else { setting.read().await? };
-            tags.into_iter().for_each(|(name, value)| all[name] = value.into());
-            return setting.run(Some(all), is_json).await;
+        SettingCommand::Tags { bucket, tags, clear, file } => {
+            let document = DocumentArgs { bucket, file, clear: clear && tags.is_empty() };
+            let tags = Map::from_iter(tags.into_iter().map(|(name, value)| (name, value.into())));
+            let request = match clear {
+                _ if tags.is_empty() => None,
+                true => Some(Request::Replace(tags.into())),
+                false => Some(Request::Edit(Box::new(move |all| {
+                    tags.iter().for_each(|(name, value)| all[name] = value.clone());
+                }))),
+            };
+            (TAGS, document, request)
         }
         SettingCommand::Lifecycle { document, expire_days, noncurrent_days, prefix } => {
-            let mut rules = None;
-            if let Some(rule) = lifecycle_rule(expire_days, noncurrent_days, prefix) {
-                let setting = BucketSetting::new(s3, &document.bucket, "lifecycle");
-                rules = Some(setting.with_rule("Rule", rule).await?);
-            }
-            ("lifecycle", document, rules)
+            let rule = lifecycle_rule(expire_days, noncurrent_days, prefix);
+            (LIFECYCLE, document, rule.map(|rule| adding("Rule", rule)))
         }
         SettingCommand::Cors { document, origin } => {
-            let mut rules = None;
-            if let Some(origin) = origin {
-                let rule = json!({
+            let rule = origin.map(|origin| {
+                json!({
                     "ID": origin, "AllowedOrigin": origin, "AllowedHeader": "*",
                     "AllowedMethod": ["GET", "HEAD", "PUT", "POST", "DELETE"],
                     "ExposeHeader": "ETag",
-                });
-                let setting = BucketSetting::new(s3, &document.bucket, "cors");
-                rules = Some(setting.with_rule("CORSRule", rule).await?);
-            }
-            ("cors", document, rules)
+                })
+            });
+            ("cors", document, rule.map(|rule| adding("CORSRule", rule)))
         }
         SettingCommand::Encryption { document, sse_s3, sse_kms } => {
             let default = match sse_kms {
                 Some(key) => Some(json!({"SSEAlgorithm": "aws:kms", "KMSMasterKeyID": key})),
                 None => sse_s3.then(|| json!({"SSEAlgorithm": "AES256"})),
             };
-            let mut rules = None;
-            if let Some(default) = default {
-                // The rule may also block SSE-C, which must stay.
-                let mut current =
-                    BucketSetting::new(s3, &document.bucket, "encryption").read().await?;
-                current["Rule"]["ApplyServerSideEncryptionByDefault"] = default;
-                rules = Some(current);
-            }
-            ("encryption", document, rules)
+            // The rule may also block SSE-C, which must stay.
+            let request = default.map(|default| {
+                Request::Edit(Box::new(move |current| {
+                    current["Rule"]["ApplyServerSideEncryptionByDefault"] = default.clone();
+                }))
+            });
+            ("encryption", document, request)
         }
         SettingCommand::ObjectLock { document, governance_days, compliance_days } => {
             let mode = if compliance_days.is_some() { "COMPLIANCE" } else { "GOVERNANCE" };
@@ -417,24 +462,15 @@ async fn run_setting(server: &ConnectionArgs, command: SettingCommand) -> anyhow
                 let rule = json!({"DefaultRetention": {"Mode": mode, "Days": days}});
                 json!({"ObjectLockEnabled": "Enabled", "Rule": rule})
             });
-            (OBJECT_LOCK, document, lock)
+            (OBJECT_LOCK, document, lock.map(Request::Replace))
         }
         SettingCommand::Notification { document, target, events, prefix, suffix } => {
-            let mut rules = None;
-            if let Some(target) = target {
-                let rule = notification_rule(&target, &events, prefix, suffix);
-                let setting = BucketSetting::new(s3, &document.bucket, NOTIFICATION);
-                rules = Some(setting.with_rule("QueueConfiguration", rule).await?);
-            }
-            (NOTIFICATION, document, rules)
+            let rule = target.map(|target| notification_rule(&target, &events, prefix, suffix));
+            (NOTIFICATION, document, rule.map(|rule| adding("QueueConfiguration", rule)))
         }
         SettingCommand::Replication { document, rule } => {
-            let mut rules = None;
-            if let Some(rule) = rule.prepare(server, s3, &document.bucket).await? {
-                let setting = BucketSetting::new(s3, &document.bucket, REPLICATION);
-                rules = Some(setting.with_rule("Rule", rule).await?);
-            }
-            (REPLICATION, document, rules)
+            let rule = rule.prepare(server, s3, &document.bucket).await?;
+            (REPLICATION, document, rule.map(|rule| adding("Rule", rule)))
         }
         SettingCommand::Policy(document) => (POLICY, document, None),
         SettingCommand::Website(document) => ("website", document, None),
@@ -443,7 +479,12 @@ async fn run_setting(server: &ConnectionArgs, command: SettingCommand) -> anyhow
     };
 
     let setting = BucketSetting::new(s3, &document.bucket, field);
-    setting.run_document(&document, of_flags, is_json).await
+    let request = match document.file {
+        Some(file) => Request::Read(file),
+        None if document.clear => setting.clearing(),
+        None => of_flags.unwrap_or(Request::Nothing),
+    };
+    setting.run(request, is_json).await
 }
 
 /// Returns the rule that the flags ask for. Its id is made from its prefix, so that the same

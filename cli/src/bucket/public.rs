@@ -14,10 +14,10 @@ use s3_client::S3Client;
 use serde_json::{Value, json};
 use wire::names::BucketName;
 
-use super::{BucketSetting, Switch};
+use super::BucketSetting;
 use crate::address::S3Address;
 use crate::output::{print_result, usage};
-use crate::provision::setting::{POLICY, PUBLIC_ACCESS_BLOCK, json_items};
+use crate::setting::{POLICY, PUBLIC_ACCESS_BLOCK, json_items};
 use crate::show::printable;
 
 /// The id of the statement that this command manages.
@@ -79,7 +79,7 @@ fn public_read(resources: &Value) -> Value {
 pub(super) async fn run(
     s3: &S3Client,
     place: &S3Address,
-    state: Option<Switch>,
+    state: Option<bool>,
     is_json: bool,
 ) -> anyhow::Result<()> {
     let bucket = BucketName::new(&place.bucket).map_err(|error| usage(error.to_string()))?;
@@ -88,47 +88,19 @@ pub(super) async fn run(
             "*, ? and $ are special characters in a policy: use \"ferrozone bucket policy\"",
         ));
     }
-    if state == Some(Switch::Off) {
+    if state == Some(false) {
         place.require_bucket()?;
     }
 
     let policy_setting = BucketSetting::new(s3, &bucket, POLICY);
     let block_setting = BucketSetting::new(s3, &bucket, PUBLIC_ACCESS_BLOCK);
-    let mut policy = SplitPolicy::new(policy_setting.read().await?);
-    let mut block = block_setting.read().await?;
 
     match state {
-        Some(Switch::On) => {
-            if block["RestrictPublicBuckets"] == true && policy.is_rest_public(&bucket) {
-                return Err(ErrorResponse::conflict(format!(
-                    "nothing was changed, because the policy of {bucket} has other public \
-                     statements, which would take effect too: see \"ferrozone bucket policy\""
-                ))
-                .into());
-            }
-            if block["RestrictPublicBuckets"] == true {
-                policy.resources.clear();
-            }
-            let resource = Value::from(format!("arn:aws:s3:::{bucket}/{}*", place.folder()));
-            policy.resources.retain(|other| *other != resource);
-            policy.resources.push(resource);
-
-            let before = block.clone();
-            block["BlockPublicPolicy"] = false.into();
-            block["RestrictPublicBuckets"] = false.into();
-            block_setting.write(&block).await?;
-            if let Err(error) = policy_setting.write(&policy.joined()).await {
-                let restored = block_setting.write(&before).await;
-                restored.with_context(|| format!("{error:#}; public policies stay permitted"))?;
-                return Err(error);
-            }
-        }
-        Some(Switch::Off) => {
+        Some(true) => publish(&policy_setting, &block_setting, &place.folder()).await?,
+        Some(false) => {
             // The block may refuse the rest of the policy, so the policy is written first.
-            if !std::mem::take(&mut policy.resources).is_empty() {
-                policy_setting.write(&policy.joined()).await?;
-            }
-            block = json!({
+            policy_setting.update(|policy| edit_resources(policy, Vec::clear)).await?;
+            let block = json!({
                 "BlockPublicAcls": true, "IgnorePublicAcls": true,
                 "BlockPublicPolicy": true, "RestrictPublicBuckets": true,
             });
@@ -137,7 +109,59 @@ pub(super) async fn run(
         None => {}
     }
 
-    show(&bucket, &policy, &block, is_json)
+    let policy = SplitPolicy::new(policy_setting.read().await?);
+    show(&bucket, &policy, &block_setting.read().await?, is_json)
+}
+
+/// Changes the resources of our statement in a policy.
+fn edit_resources(policy: &mut Value, edit: impl FnOnce(&mut Vec<Value>)) -> anyhow::Result<()> {
+    let mut split = SplitPolicy::new(policy.clone());
+    let before = split.resources.clone();
+    edit(&mut split.resources);
+    if split.resources != before {
+        *policy = split.joined();
+    }
+    Ok(())
+}
+
+/// Lets anyone read a folder.
+async fn publish(
+    policy_setting: &BucketSetting<'_>,
+    block_setting: &BucketSetting<'_>,
+    folder: &str,
+) -> anyhow::Result<()> {
+    // The policy is read first, so that it lacks what a concurrent command adds after unblocking.
+    let bucket = policy_setting.bucket;
+    let policy = SplitPolicy::new(policy_setting.read().await?);
+    let before = block_setting.read().await?;
+    let is_restricted = before["RestrictPublicBuckets"] == true;
+    if is_restricted && policy.is_rest_public(bucket) {
+        return Err(ErrorResponse::conflict(format!(
+            "nothing was changed, because the policy of {bucket} has other public statements, \
+             which would take effect too: see \"ferrozone bucket policy\""
+        ))
+        .into());
+    }
+
+    let unblock = |block: &mut Value| {
+        block["BlockPublicPolicy"] = false.into();
+        block["RestrictPublicBuckets"] = false.into();
+        Ok(())
+    };
+    block_setting.update(unblock).await?;
+
+    let held_back = if is_restricted { policy.resources } else { Vec::new() };
+    let resource = Value::from(format!("arn:aws:s3:::{bucket}/{folder}*"));
+    let add = |resources: &mut Vec<Value>| {
+        resources.retain(|other| *other != resource && !held_back.contains(other));
+        resources.push(resource.clone());
+    };
+    if let Err(error) = policy_setting.update(|policy| edit_resources(policy, add)).await {
+        let restored = block_setting.write(&before).await;
+        restored.with_context(|| format!("{error:#}; public policies stay permitted"))?;
+        return Err(error);
+    }
+    Ok(())
 }
 
 fn show(

@@ -14,7 +14,7 @@ use wire::om::{TargetKind, TargetSettings, account_id};
 
 use crate::admin::target::arn_of;
 use crate::connection::{ConnectionArgs, foreign_s3_client};
-use crate::iam::key::secret_of_variable;
+use crate::input::secret_of_variable;
 use crate::output::usage;
 
 /// The flags that add a replication rule.
@@ -83,7 +83,7 @@ impl ReplicationArgs {
         let api = server.admin_client()?;
         let access_key = secret_of_variable("TARGET_ACCESS_KEY_ID")?.0;
         let secret = secret_of_variable("TARGET_SECRET_ACCESS_KEY")?;
-        let read = |file| std::fs::read_to_string(file).context("read --target-ca");
+        let read = |file: &PathBuf| crate::input::read_file(file).context("--target-ca");
         let settings = TargetSettings {
             kind: TargetKind::S3,
             url: url.trim_end_matches('/').to_owned(),
@@ -160,11 +160,11 @@ pub(super) async fn prepare_bucket(
     if versioning != Versioning::Enabled {
         client.set_versioning(name, true).await.context("enable versioning")?;
     }
-    if has_lock && bucket.document(None, "object-lock").await?.is_none() {
-        let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>\
-                    </ObjectLockConfiguration>";
-        let enabled = client.put_document(name, "", &[("object-lock", "")], lock.to_owned()).await;
-        enabled.context("enable the object lock, which the source has")?;
+    if has_lock {
+        bucket
+            .enable_object_lock()
+            .await
+            .context("enable the object lock, which the source has")?;
     }
     Ok(())
 }

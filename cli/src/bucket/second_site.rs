@@ -6,6 +6,7 @@
 //! * A bucket of the second site that holds other objects, or that others may read, is left alone.
 //! * A second run changes nothing for a bucket that is set up.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use admin_api::{BucketGrant, BucketRight, Client, CreateAccessKey, ListTargets, SetTarget};
@@ -18,13 +19,14 @@ use serde_json::{Value, json};
 use wire::names::BucketName;
 use wire::om::{TargetInfo, TargetKind, TargetSettings, account_id};
 
-use super::BucketSetting;
 use super::replication::{prepare_bucket, rule};
-use crate::api::stored_bucket;
+use super::{BucketSetting, adding};
+use crate::address::s3_volume;
+use crate::api::{buckets_in, stored_bucket};
 use crate::connection::profile::Profile;
 use crate::connection::{ConnectionArgs, Server};
 use crate::output::print_result;
-use crate::provision::setting::{REPLICATION, json_items};
+use crate::setting::{REPLICATION, json_items};
 use crate::show::printable;
 use crate::snapshot_client::buckets_without_links;
 
@@ -66,7 +68,7 @@ pub(super) async fn run(
     let ca = profile.ca.as_ref().filter(|_| url.starts_with("https:"));
     let common = TargetSettings {
         kind: TargetKind::S3,
-        authorities: ca.map(std::fs::read_to_string).transpose().context("read its authorities")?,
+        authorities: ca.map(|file| crate::input::read_file(file)).transpose()?,
         url: url.trim_end_matches('/').to_owned(),
         user: None,
         region: profile.region.clone(),
@@ -93,6 +95,27 @@ pub(super) async fn run(
         let result = json!({"bucket": bucket, "state": state, "error": error});
         print_result(connection.json, &result, &format!("s3://{bucket}: {state}{why}\n"))?;
     }
+
+    // S3 lists only the buckets of the caller's account.
+    let own = first.s3.list_buckets().await?;
+    let own = BTreeSet::from_iter(own.iter().map(|entry| entry.name.as_str()));
+    for stored in buckets_in(&first.api, &s3_volume()).await? {
+        let bucket = &stored.name;
+        if stored.source.is_some() || own.contains(bucket.as_str()) {
+            continue;
+        }
+        let is_source = |it: &TargetInfo| it.subscriptions.iter().any(|it| it.bucket == *bucket);
+        let is_replicated =
+            targets.iter().any(|it| it.settings.kind == TargetKind::S3 && is_source(it));
+        let why = match is_replicated {
+            true => "it belongs to another account, which replicates it",
+            false => "it belongs to another account. Run this command with that account's key",
+        };
+        code = if is_replicated { code } else { ExitCode::FAILURE };
+        let result = json!({"bucket": bucket, "state": "skipped", "error": why});
+        print_result(connection.json, &result, &format!("s3://{bucket}: skipped: {why}\n"))?;
+    }
+
     if !connection.json {
         eprintln!(
             "Replicated buckets keep old versions. `ferrozone admin target list` shows the \
@@ -183,7 +206,7 @@ async fn set_up(
     if !has_versions {
         first.s3.set_versioning(bucket.as_str(), true).await.context("enable versioning")?;
     }
-    setting.write(&setting.with_rule("Rule", rule).await?).await?;
+    setting.apply(adding("Rule", rule)).await?;
     Ok(true)
 }
 

@@ -180,7 +180,7 @@ fn aws_settings(name: &str) -> anyhow::Result<HashMap<String, String>> {
     let read = |variable, file| {
         let default = || Some(path_variable("HOME")?.join(".aws").join(file));
         let Some(path) = path_variable(variable).or_else(default) else { return Ok(String::new()) };
-        match std::fs::read_to_string(&path) {
+        match platform::user_file::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
             text => text.with_context(|| format!("read {}", path.display())),
         }
@@ -196,6 +196,7 @@ fn aws_settings(name: &str) -> anyhow::Result<HashMap<String, String>> {
 }
 
 /// Returns the settings in `[name]` or `[profile name]`. An indented `b` below `a` is called `a.b`.
+/// Names are in lower case, as Python's parser has them.
 fn section(text: &str, name: &str) -> HashMap<String, String> {
     let (mut is_in, mut parent) = (false, None);
     let mut settings = HashMap::new();
@@ -204,7 +205,7 @@ fn section(text: &str, name: &str) -> HashMap<String, String> {
             let header = header.trim();
             is_in = header.strip_prefix("profile ").map_or(header, str::trim) == name;
             parent = None;
-        } else if let (true, Some((key, value))) = (is_in, line.split_once('=')) {
+        } else if let (true, Some((key, value))) = (is_in, line.split_once(['=', ':'])) {
             let (key, value) = (key.trim(), value.trim());
             let key = match parent.filter(|_| line.starts_with([' ', '\t'])) {
                 Some(parent) => format!("{parent}.{key}"),
@@ -213,7 +214,7 @@ fn section(text: &str, name: &str) -> HashMap<String, String> {
                     key.to_owned()
                 }
             };
-            settings.insert(key, value.to_owned());
+            settings.insert(key.to_lowercase(), value.to_owned());
         }
     }
     settings

@@ -19,8 +19,9 @@ pub(crate) struct OwnCertificate(CertificateDer<'static>);
 impl OwnCertificate {
     /// Reads the first certificate of a PEM file.
     pub(crate) fn read(file: &Path) -> anyhow::Result<Self> {
-        let certificate = CertificateDer::from_pem_file(file);
-        Ok(Self(certificate.with_context(|| format!("read {}", file.display()))?))
+        let context = || format!("read {}", file.display());
+        let pem = platform::user_file::read(file).with_context(context)?;
+        Ok(Self(CertificateDer::from_pem_slice(pem.as_bytes()).with_context(context)?))
     }
 
     /// Returns a DNS name that the certificate is for, or `host` if it has none.

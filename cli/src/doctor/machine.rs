@@ -292,8 +292,8 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
 
 /// Returns when a chain of certificates stops being valid, in seconds since 1970.
 fn expiry_s(file: &Path) -> Option<i64> {
-    let text = std::fs::read(file).ok()?;
-    let expiries = Pem::iter_from_buffer(&text).filter_map(|pem| {
+    let text = platform::user_file::read(file).ok()?;
+    let expiries = Pem::iter_from_buffer(text.as_bytes()).filter_map(|pem| {
         let pem = pem.ok()?;
         Some(pem.parse_x509().ok()?.validity().not_after.timestamp())
     });

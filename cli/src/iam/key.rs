@@ -3,18 +3,17 @@
 //! A new key's settings go to standard output and all sentences to standard error, so that the
 //! settings can be saved in a file or evaluated by a shell.
 
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use admin_api::{
     CreateAccessKey, DeleteAccessKey, ImportAccessKey, ListAccessKeys, NewAccessKey, SetAccessKey,
 };
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use clap::{Args, Subcommand};
 use node::config::Span;
 use node::identity::Credentials;
 use wire::clock::{self, UnixMs};
-use wire::om::{AccessKeyInfo, Entity, Secret};
+use wire::om::{AccessKeyInfo, Entity};
 
 use super::entity::{GrantArgs, group_permissions, own_permissions, policy_line, section};
 use super::{AccountEntities, InAccount};
@@ -22,12 +21,11 @@ use crate::api::CliContext;
 use crate::api::{PageArgs, more};
 use crate::connection::Server;
 use crate::env::{Format, settings};
+use crate::input::{secret_of_file, secret_of_variable};
 use crate::show::{ago, printable, table, time, until};
 
 /// The environment variable from which `import` takes the secret.
 const SECRET_VARIABLE: &str = "FERROZONE_SECRET_KEY";
-/// Maximum number of bytes that are read from a file with a secret. No secret is that long.
-const SECRET_FILE_BYTES_MAX: u64 = 16 << 10;
 
 const CREATE_USAGE: &str =
     "ferrozone key create <USER> [--bucket <BUCKET> --allow read,write,delete] [OPTIONS]";
@@ -165,7 +163,6 @@ pub(crate) async fn run(
         }
         KeyCommand::Import { access_key: id, user, secret_file, expires } => {
             let secret_key = match secret_file {
-                Some(file) if file == Path::new("-") => read_secret(std::io::stdin())?,
                 Some(file) => secret_of_file(&file)?,
                 None => secret_of_variable(SECRET_VARIABLE)
                     .context("without --secret-file, the secret comes from the environment")?,
@@ -175,6 +172,7 @@ pub(crate) async fn run(
             let access_key = id.clone();
             let service_account = None;
             let import = ImportAccessKey {
+                is_replacement: false,
                 account,
                 user,
                 access_key,
@@ -284,26 +282,6 @@ fn permissions_text(
 
 fn sentence(line: &str) -> String {
     format!("{}.", line.trim_end_matches('.'))
-}
-
-/// Reads a secret from a file. A line break at its end is not part of the secret.
-pub(crate) fn secret_of_file(file: &Path) -> anyhow::Result<Secret> {
-    let secret = std::fs::File::open(file).map_err(Into::into).and_then(read_secret);
-    secret.with_context(|| format!("read the secret in {}", file.display()))
-}
-
-/// Reads a secret from an environment variable.
-pub(crate) fn secret_of_variable(name: &str) -> anyhow::Result<Secret> {
-    // The error of `var` can contain the value.
-    let secret = std::env::var(name).ok().filter(|secret| !secret.is_empty());
-    secret.map(Secret).with_context(|| format!("the environment variable {name} is not set"))
-}
-
-fn read_secret(source: impl Read) -> anyhow::Result<Secret> {
-    let text = std::io::read_to_string(source.take(SECRET_FILE_BYTES_MAX))?;
-    let secret = text.trim_end_matches(['\r', '\n']);
-    ensure!(!secret.is_empty() && !secret.contains('\n'), "a secret must be exactly one line");
-    Ok(Secret(secret.to_owned()))
 }
 
 pub(super) fn list_text(keys: &[AccessKeyInfo], now_ms: UnixMs) -> String {

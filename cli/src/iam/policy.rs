@@ -117,11 +117,7 @@ pub(crate) async fn run(
 }
 
 fn read(file: &Path) -> anyhow::Result<PolicyDocument> {
-    let text = match file == Path::new("-") {
-        true => std::io::read_to_string(std::io::stdin()),
-        false => std::fs::read_to_string(file),
-    };
-    Ok(text.with_context(|| format!("read {}", file.display()))?.into())
+    Ok(crate::input::read_file_or_input(file)?.into())
 }
 
 async fn list(context: &CliContext, entities: &AccountEntities<'_>) -> anyhow::Result<()> {

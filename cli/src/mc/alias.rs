@@ -13,6 +13,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use http::{HeaderMap, Method};
 use http_client::{CertificatePin, Endpoint, TrustStore, system_authorities};
+use platform::user_file;
 use s3_client::{Credentials, Payload, S3Client};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ use serde_json::{Value, json};
 use super::Options;
 use crate::atomic_file::AtomicFile;
 use crate::connection::is_this_machine;
+use crate::connection::variables::secret_variable;
 use crate::ready;
 
 /// The alias that exists without being set, and its URL.
@@ -80,7 +82,7 @@ struct Alias {
 
 impl Alias {
     fn find(options: &Options, name: &str) -> anyhow::Result<Self> {
-        if let Ok(text) = std::env::var(format!("MC_HOST_{name}")) {
+        if let Some(text) = secret_variable(&format!("MC_HOST_{name}")) {
             return Ok(Self::of_variable(&text));
         }
         match read_config(options)?["aliases"].get(name) {
@@ -256,7 +258,7 @@ pub(super) async fn ready(options: &Options, args: &ReadyArgs) -> anyhow::Result
 
 fn read_line() -> anyhow::Result<String> {
     let line = std::io::stdin().lines().next().transpose().context("read a key")?;
-    Ok(line.unwrap_or_default())
+    Ok(user_file::trim_secret(&line.unwrap_or_default()).to_owned())
 }
 
 fn config_dir(options: &Options) -> PathBuf {
@@ -270,14 +272,14 @@ fn config_dir(options: &Options) -> PathBuf {
 fn authorities(options: &Options) -> String {
     let own = fs::read_dir(config_dir(options).join("certs/CAs")).into_iter().flatten().flatten();
     let files = own.map(|entry| entry.path()).chain(system_authorities());
-    files.filter_map(|file| fs::read_to_string(file).ok()).collect::<Vec<_>>().join("\n")
+    files.filter_map(|file| user_file::read(&file).ok()).collect::<Vec<_>>().join("\n")
 }
 
 fn read_config(options: &Options) -> anyhow::Result<Value> {
     let file = config_dir(options).join("config.json");
     let context = || format!("read {}", file.display());
-    let config: Value = match fs::read(&file) {
-        Ok(bytes) => serde_json::from_slice(&bytes).with_context(context)?,
+    let config: Value = match user_file::read(&file) {
+        Ok(text) => crate::json::parse(&text).with_context(context)?,
         // A health check must work for a user who may not enter the home directory.
         Err(error) if error.kind() == ErrorKind::NotFound || !file.exists() => {
             let (name, url) = DEFAULT_ALIAS;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::{Subcommand, ValueEnum};
+use s3_client::SettingChange;
 use serde_json::{Value, json};
 
 use super::Options;
@@ -209,6 +210,8 @@ impl<'a> PrefixPolicy<'a> {
     }
 }
 
+const NOT_SET: &str = "Unable to set the policy";
+
 /// Runs `mc anonymous`.
 pub(super) async fn run(options: &Options, command: &AnonymousCommand) -> anyhow::Result<()> {
     let (AnonymousCommand::Set { target: word, .. }
@@ -220,17 +223,25 @@ pub(super) async fn run(options: &Options, command: &AnonymousCommand) -> anyhow
 
     let (verb, permission) = match command {
         AnonymousCommand::Set { permission, .. } => {
-            let mut policy = of_prefix(read(&target).await?);
-            policy.set(*permission);
-            write(&target, policy.document().map(|policy| policy.to_string())).await?;
-            ("is set to", policy.permission().to_owned())
+            let mut result = String::new();
+            let change = async |text: Option<String>| {
+                let mut policy = of_prefix(text.as_deref().map(serde_json::from_str).transpose()?);
+                policy.set(*permission);
+                policy.permission().clone_into(&mut result);
+                anyhow::Ok(policy.document().map_or(SettingChange::Delete, |policy| {
+                    SettingChange::Put(policy.to_string(), http::HeaderMap::new())
+                }))
+            };
+            target.s3.update_setting(target.bucket, "policy", change).await.context(NOT_SET)?;
+            ("is set to", result)
         }
         AnonymousCommand::Get { .. } => {
             ("is", of_prefix(read(&target).await?).permission().to_owned())
         }
         AnonymousCommand::SetJson { file, .. } => {
-            let text = std::fs::read_to_string(file);
-            write(&target, Some(text.with_context(|| format!("read {}", file.display()))?)).await?;
+            let text = crate::input::read_file(file)?;
+            let written = target.s3.put_document(target.bucket, "", &[("policy", "")], text);
+            written.await.context(NOT_SET)?;
             ("is set from", file.display().to_string())
         }
         AnonymousCommand::GetJson { .. } => {
@@ -249,12 +260,4 @@ async fn read(target: &Target<'_>) -> anyhow::Result<Option<Value>> {
         Err(error) if error.kind() == "NoSuchBucketPolicy" => Ok(None),
         text => Ok(Some(serde_json::from_str(&text.context("Unable to get the policy")?)?)),
     }
-}
-
-async fn write(target: &Target<'_>, policy: Option<String>) -> anyhow::Result<()> {
-    let written = match policy {
-        Some(text) => target.s3.put_document(target.bucket, "", &[("policy", "")], text).await,
-        None => target.s3.delete_document(target.bucket, "policy").await,
-    };
-    written.context("Unable to set the policy")
 }

@@ -10,7 +10,7 @@ use wire::names::BucketName;
 
 use super::Options;
 use super::alias::{DEFAULT_REGION, Target};
-use crate::provision::setting::{SETTINGS, VERSIONING};
+use crate::setting::{SETTINGS, VERSIONING};
 use crate::show::printable;
 
 /// Arguments of `mc mb`.

@@ -14,8 +14,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::bail;
-use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand};
+use node::config::parse_switch_variable;
 use serde_json::Value;
 
 pub use self::alias::has_mc_alias;
@@ -39,10 +39,10 @@ struct Options {
     #[arg(long, short = 'C', global = true, env = "MC_CONFIG_DIR", value_name = "DIR")]
     config_dir: Option<PathBuf>,
     /// Accept any certificate.
-    #[arg(long, global = true, env = "MC_INSECURE", value_parser = FalseyValueParser::new())]
+    #[arg(long, global = true, env = "MC_INSECURE", value_parser = parse_switch_variable)]
     insecure: bool,
     /// Print results as JSON, one value per line.
-    #[arg(long, global = true, env = "MC_JSON", value_parser = FalseyValueParser::new())]
+    #[arg(long, global = true, env = "MC_JSON", value_parser = parse_switch_variable)]
     json: bool,
 
     // These concern progress bars, colours and traces, which are never shown.

@@ -49,7 +49,7 @@ use crate::show::{count, printable, size};
 
 /// Problems that do not endanger stored data. The cleanup is the remedy for a full disk, and a
 /// shared device counts in the fault tolerance.
-const HARMLESS: [ProblemCode; 12] = [
+const HARMLESS: [ProblemCode; 13] = [
     ProblemCode::DiskNearlyFull,
     ProblemCode::StoreFull,
     ProblemCode::SharedDevice,
@@ -59,6 +59,7 @@ const HARMLESS: [ProblemCode; 12] = [
     ProblemCode::EventsDropped,
     ProblemCode::AccessLogFailing,
     ProblemCode::AlertsFailing,
+    ProblemCode::ProvisioningConflict,
     ProblemCode::CertificateExpiring,
     ProblemCode::CertificateInvalid,
     ProblemCode::CertificateReloadFailed,
@@ -119,6 +120,7 @@ pub(crate) async fn run(args: CleanupArgs) -> anyhow::Result<ExitCode> {
     if args.connection.endpoint.is_some() {
         return Err(usage("this command finds S3 by the server's files, so omit --endpoint"));
     }
+    crate::minio_env::apply()?;
     let server = args.connection.local_server()?;
     let context = CliContext { api: server.admin_client()?, is_json: args.connection.json };
     clean_up(&args, &server, &context).await.map(|()| ExitCode::SUCCESS)

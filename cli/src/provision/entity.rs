@@ -9,7 +9,11 @@ use admin_api::BucketGrant;
 use wire::om::{Edit, Entity, EntityKind, KeyEdit};
 
 use super::file::with_defaults;
-use super::setting::compact_json;
+use crate::setting::compact_json;
+
+/// The trust policy of a role that has none yet, or no longer.
+pub(super) const TRUSTS_NOBODY: &str =
+    r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"sts:AssumeRole"}}"#;
 
 struct Property {
     /// Describes it in a plan. Properties with the same line are equal.
@@ -20,31 +24,66 @@ struct Property {
     remove: Option<Edit>,
 }
 
-/// Returns the entity as it shall be: as declared, and unless `prune` is set, with all else that it
-/// has now.
-pub(super) fn target(declared: &Entity, existing: Option<&Entity>, prune: bool) -> Entity {
+/// Returns the entity as it shall be: as declared, and with each other property that it has now,
+/// unless that `is_removed`. The function gets the property's kind and name.
+pub(super) fn target(
+    declared: &Entity,
+    existing: Option<&Entity>,
+    is_removed: impl Fn(&str, &str) -> bool,
+) -> Entity {
     let mut target = declared.clone();
-    let Some(existing) = existing.cloned() else { return with_defaults(target) };
-    if target.path.is_empty() {
-        target.path = existing.path;
-    }
-    if prune {
-        return with_defaults(target);
-    }
+    let Some(mut kept) = existing.cloned() else { return with_defaults(target) };
+    kept.tags.retain(|name, _| !is_removed("tag", &name.to_ascii_lowercase()));
+    kept.inline_policies.retain(|name, _| !is_removed("inline policy", &name.to_ascii_lowercase()));
+    kept.attached_policies.retain(|policy| !is_removed("policy", &policy.name));
+    kept.groups.retain(|name| !is_removed("group", name));
+    kept.access_keys.retain(|id| !is_removed("key", id));
+    kept.client_ids.retain(|id| !is_removed("client id", id));
 
-    if target.description.is_empty() {
-        target.description = existing.description;
+    if target.path.is_empty() {
+        target.path = kept.path;
     }
-    if target.max_session_s == 0 {
-        target.max_session_s = existing.max_session_s;
+    if target.description.is_empty() && !is_removed("description", "") {
+        target.description = kept.description;
     }
-    keep_entries(&mut target.tags, existing.tags);
-    keep_entries(&mut target.inline_policies, existing.inline_policies);
-    keep_items(&mut target.attached_policies, existing.attached_policies, |policy| &policy.name);
-    keep_items(&mut target.groups, existing.groups, |name| name);
-    keep_items(&mut target.access_keys, existing.access_keys, |id| id);
-    keep_items(&mut target.client_ids, existing.client_ids, |id| id);
-    target
+    if target.max_session_s == 0 && !is_removed("max session", "") {
+        target.max_session_s = kept.max_session_s;
+    }
+    if target.trust_policy.is_none() {
+        let nobody = is_removed("trust policy", "").then(|| TRUSTS_NOBODY.to_owned().into());
+        target.trust_policy = kept.trust_policy.map(|own| nobody.unwrap_or(own));
+    }
+    keep_entries(&mut target.tags, kept.tags);
+    keep_entries(&mut target.inline_policies, kept.inline_policies);
+    keep_items(&mut target.attached_policies, kept.attached_policies, |policy| &policy.name);
+    keep_items(&mut target.groups, kept.groups, |name| name);
+    keep_items(&mut target.access_keys, kept.access_keys, |id| id);
+    keep_items(&mut target.client_ids, kept.client_ids, |id| id);
+    with_defaults(target)
+}
+
+/// Returns a declaration of an existing entity that sets nothing.
+pub(super) fn bare(existing: &Entity) -> Entity {
+    let Entity { kind, account, name, url, versions, .. } = existing.clone();
+    Entity { kind, account, name, url, versions, ..Entity::default() }
+}
+
+/// Returns the kinds and names of the properties that a declaration sets.
+pub(super) fn declared_properties(
+    declared: &Entity,
+) -> impl Iterator<Item = (&'static str, String)> {
+    let has_duration = declared.max_session_s > 0;
+    properties(declared).into_keys().filter(move |(kind, _)| *kind != "max session" || has_duration)
+}
+
+/// Returns the lines of the keys and permissions that `target` has beyond its declaration.
+pub(super) fn undeclared_access(declared: &Entity, target: &Entity) -> Vec<String> {
+    let (own, mut all) = (properties(declared), properties(target));
+    all.retain(|identity, _| {
+        matches!(identity.0, "key" | "policy" | "inline policy" | "group")
+            && !own.contains_key(identity)
+    });
+    all.into_values().map(|property| property.line).collect()
 }
 
 fn keep_entries<T>(target: &mut BTreeMap<String, T>, existing: BTreeMap<String, T>) {

@@ -7,8 +7,8 @@ use toml::{Table, Value};
 use wire::om::{Entity, EntityKind, PolicyDocument, SESSION_DEFAULT_S, TargetSettings};
 
 use super::file::{ACCOUNT_VARIABLE, BucketSettings, SECTIONS};
-use super::setting::{POLICY, SETTINGS};
 use super::store::{Inventory, Store};
+use crate::setting::{POLICY, SETTINGS};
 
 const HEADER: &str = "\
 # Written by `ferrozone provision export`. To create a key on another server, add its

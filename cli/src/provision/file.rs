@@ -4,17 +4,17 @@
 //!
 //! Not here: conflicts with what the server has (`plan`).
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use admin_api::{BucketGrant, SetTarget};
 use anyhow::{Context, anyhow, bail, ensure};
 use auth::Policy;
-use jiff::Timestamp;
-use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use node::config::{Size, Span};
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
 use toml::{Table, Value};
 use wire::clock::UnixMs;
 use wire::names::BucketName;
@@ -24,12 +24,16 @@ use wire::om::{
     SESSION_DEFAULT_S, Secret, built_in_policy, provider_name,
 };
 
-use super::setting::{OBJECT_LOCK, POLICY, REPLICATION, SETTINGS, VERSIONING, policy_text};
+use super::record;
 use crate::admin::target::TargetArgs;
-use crate::iam::key::{secret_of_file, secret_of_variable};
+use crate::input::{secret_of_file, secret_of_variable};
+use crate::setting::{OBJECT_LOCK, POLICY, REPLICATION, SETTINGS, VERSIONING, policy_text};
 
 /// Stands in policies for the id of the first account, which a new server draws by itself.
 pub(super) const ACCOUNT_VARIABLE: &str = "${account}";
+
+/// Maximum length of the name of a file in bytes.
+const NAME_BYTES_MAX: usize = 64;
 
 /// The sections of the file that declare entities, each after those that it can refer to.
 pub(super) const SECTIONS: [(EntityKind, &str); 5] = [
@@ -43,6 +47,10 @@ pub(super) const SECTIONS: [(EntityKind, &str); 5] = [
 /// What a file declares.
 #[derive(Default)]
 pub(super) struct Declaration {
+    /// The name that identifies the file on the server. It may be empty.
+    pub(super) name: String,
+    /// The digest of all that it declares, including its documents and secrets.
+    pub(super) content: u64,
     /// In the order of [`SECTIONS`]. A path or a duration that is not given is empty or zero.
     pub(super) entities: Vec<Entity>,
     /// The keys of all users and roots, by their ids.
@@ -53,26 +61,6 @@ pub(super) struct Declaration {
     pub(super) granted_buckets: BTreeSet<BucketName>,
     /// By the titles of their tables.
     pub(super) accounts: BTreeMap<String, DeclaredAccount>,
-}
-
-impl Declaration {
-    /// Returns the titles of the accounts that have a canonical id.
-    pub(super) fn imported_accounts(&self) -> Vec<String> {
-        let imported = self.accounts.iter().filter(|(_, account)| account.canonical_id.is_some());
-        imported.map(|(title, _)| title.clone()).collect()
-    }
-
-    /// Returns the part that configures these buckets.
-    pub(super) fn into_buckets(mut self, names: &[BucketName]) -> Self {
-        self.buckets.retain(|name, _| names.contains(name));
-        Self { buckets: self.buckets, ..Self::default() }
-    }
-
-    /// Returns the part that creates one account and gives it its keys.
-    pub(super) fn into_account(mut self, title: &str) -> Self {
-        self.accounts.retain(|other, _| other == title);
-        Self { accounts: self.accounts, keys: self.keys, ..Self::default() }
-    }
 }
 
 /// An account. What is `None` stays as it is.
@@ -170,11 +158,18 @@ struct AccountQuotaTable {
 /// Reads a file for the account with this twelve-digit id.
 pub(super) fn load(file: &Path, account: &str) -> anyhow::Result<Declaration> {
     let directory = file.parent().unwrap_or(Path::new(""));
-    let mut reader = FileReader { directory, account, declaration: Declaration::default() };
-    let text = std::fs::read_to_string(file).map_err(Into::into);
+    let mut reader = FileReader {
+        directory,
+        account,
+        declaration: Declaration::default(),
+        positions: BTreeMap::new(),
+        canonical_ids: BTreeSet::new(),
+        content: RefCell::default(),
+    };
+    let text = platform::user_file::read(file).map_err(Into::into);
     text.and_then(|text| reader.read(&text))
         .with_context(|| format!("provisioning file {}", file.display()))?;
-    Ok(reader.declaration)
+    Ok(Declaration { content: record::digest(reader.content.into_inner()), ..reader.declaration })
 }
 
 struct FileReader<'a> {
@@ -182,6 +177,10 @@ struct FileReader<'a> {
     directory: &'a Path,
     account: &'a str,
     declaration: Declaration,
+    /// The positions of the entities, by their kinds and their names in lower case.
+    positions: BTreeMap<(&'static str, String), usize>,
+    canonical_ids: BTreeSet<String>,
+    content: RefCell<Sha256>,
 }
 
 impl FileReader<'_> {
@@ -193,8 +192,24 @@ impl FileReader<'_> {
         })?;
         check_fields(
             &root,
-            "buckets, users, groups, roles, policies, providers, accounts, targets",
+            "name, buckets, users, groups, roles, policies, providers, accounts, targets",
         )?;
+        let is_empty = root.values().all(|section| section.as_table().is_some_and(Table::is_empty));
+        ensure!(!is_empty, "it is empty, and would withdraw all that it has declared before");
+        self.hash(&root.to_string());
+
+        if let Some(name) = root.remove("name") {
+            let is_valid = |name: &&str| {
+                (1..=NAME_BYTES_MAX).contains(&name.len())
+                    && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
+            };
+            let form =
+                || format!("name must have 1 to {NAME_BYTES_MAX} letters, digits, dots or dashes");
+            name.as_str()
+                .filter(is_valid)
+                .with_context(form)?
+                .clone_into(&mut self.declaration.name);
+        }
 
         for (kind, section) in SECTIONS {
             for (name, table) in take_section(&mut root, section)? {
@@ -203,7 +218,12 @@ impl FileReader<'_> {
         }
         for (name, table) in take_section(&mut root, "targets")? {
             let target = parse(table).and_then(|it: TargetArgs| it.request(&name, self.directory));
-            self.declaration.targets.push(target.with_context(|| format!("targets.{name}"))?);
+            let target = target.with_context(|| format!("targets.{name}"))?;
+            [&target.secret, &target.authorization]
+                .into_iter()
+                .flatten()
+                .for_each(|it| self.hash(&it.0));
+            self.declaration.targets.push(target);
         }
         for (name, table) in take_section(&mut root, "buckets")? {
             self.add_bucket(&name, table).with_context(|| format!("buckets.{name}"))?;
@@ -214,13 +234,18 @@ impl FileReader<'_> {
         Ok(())
     }
 
+    /// Adds a text to the digest of the content. Line endings do not count.
+    fn hash(&self, text: &str) {
+        let mut content = self.content.borrow_mut();
+        text.lines().for_each(|line| content.update([line, "\n"].concat()));
+    }
+
     fn add_account(&mut self, name: &str, table: Table) -> anyhow::Result<()> {
         check_keys_are_tables(&table)?;
         let AccountTable { canonical_id, email, keys, quota } = parse(table)?;
         let needs_id = email.is_some() || keys.is_some();
         ensure!(canonical_id.is_some() || !needs_id, "email and keys need a canonical_id");
-        let mut ids = self.declaration.accounts.values().map(|other| &other.canonical_id);
-        let is_repeated = canonical_id.is_some() && ids.any(|other| *other == canonical_id);
+        let is_repeated = canonical_id.clone().is_some_and(|id| !self.canonical_ids.insert(id));
         ensure!(!is_repeated, "another account of this file has the same canonical_id");
 
         let add_all = |keys: Vec<Value>| {
@@ -310,13 +335,15 @@ impl FileReader<'_> {
         }
 
         meta::check_entity(&with_defaults(entity.clone())).map_err(|error| anyhow!(error))?;
+        self.positions
+            .insert((kind.name(), name.to_ascii_lowercase()), self.declaration.entities.len());
         self.declaration.entities.push(entity);
         Ok(())
     }
 
     fn declared(&self, kind: EntityKind, name: &str) -> Option<&Entity> {
-        let mut entities = self.declaration.entities.iter();
-        entities.find(|entity| entity.kind == kind && entity.name.eq_ignore_ascii_case(name))
+        let at = self.positions.get(&(kind.name(), name.to_ascii_lowercase()))?;
+        Some(&self.declaration.entities[*at])
     }
 
     /// Returns the key's id.
@@ -328,6 +355,7 @@ impl FileReader<'_> {
             (None, None) => None,
             (Some(_), Some(_)) => bail!("specify either secret_file or secret_env"),
         };
+        secret.iter().for_each(|secret| self.hash(&secret.0));
         meta::check_access_key(&access_key, secret.as_ref()).map_err(|error| anyhow!(error))?;
 
         let wrong = "write expires as 2030-01-31 or 2030-01-31T12:00:00Z";
@@ -375,9 +403,9 @@ impl FileReader<'_> {
         let Some(path) = table.and_then(|table| table.get("file")?.as_str()) else {
             return Ok(given);
         };
-        let path = self.directory.join(path);
-        let text = std::fs::read_to_string(&path);
-        Ok(text.with_context(|| format!("read {}", path.display()))?.into())
+        let text = crate::input::read_file(&self.directory.join(path))?;
+        self.hash(&text);
+        Ok(text.into())
     }
 
     fn policy_text(&self, given: Value) -> anyhow::Result<String> {
@@ -443,13 +471,10 @@ fn check_distinct<'a>(what: &str, names: impl Iterator<Item = &'a String>) -> an
     Ok(())
 }
 
-/// Parses a time with its offset, or a day, which begins at midnight UTC.
+/// Parses a time or a day. Without an offset, it is in UTC.
 fn parse_time(given: &Value) -> Option<UnixMs> {
     let text =
         given.as_datetime().map(ToString::to_string).or(given.as_str().map(str::to_owned))?;
-    let time = match text.contains(':') {
-        true => text.parse::<Timestamp>().ok()?,
-        false => text.parse::<Date>().ok()?.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp(),
-    };
+    let time = crate::point_in_time::absolute(&text, TimeZone::UTC)?.timestamp();
     time.as_millisecond().try_into().ok()
 }

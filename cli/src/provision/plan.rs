@@ -1,17 +1,17 @@
 //! Compares a file with a server, and returns the changes that are needed.
 //!
 //! Invariants:
-//! * Making a plan changes nothing. There is no plan if any part of the file conflicts with the
-//!   server.
-//! * Without `prune`, no change removes anything that the file does not mention.
-//! * No change replaces a key, or deletes a bucket that has data.
+//! * Making a plan changes nothing.
+//! * A conflict skips only its own item, and never a withdrawal.
+//! * Without `prune`, a change removes only what this file has declared before (`record`).
+//! * No change deletes a bucket that has data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use admin_api::{
-    CompareAccessKey, DeleteAccessKey, ErrorResponse, GetEntity, ImportAccessKey, ImportAccount,
-    KeyComparison, RootKey, SetTarget, silent_group_of,
+    CompareAccessKey, DeleteAccessKey, GetEntity, ImportAccessKey, ImportAccount, KeyComparison,
+    RootKey, SetTarget, silent_group_of,
 };
 use auth::{Policy, principals};
 use serde::Serialize;
@@ -19,20 +19,22 @@ use toml::Value;
 use wire::clock;
 use wire::names::BucketName;
 use wire::om::operator::{HiddenUsage, NamespaceBucket, Quota};
-use wire::om::{Account, Edit, Entity, EntityKind, Secret, TargetInfo, account_id};
+use wire::om::{
+    AccessKeyInfo, Account, AccountQuota, Edit, Entity, EntityKind, Secret, TargetInfo, account_id,
+};
 
-use super::entity;
+use super::entity::{self, TRUSTS_NOBODY};
 use super::export::quota_line;
 use super::file::{BucketSettings, Declaration, DeclaredAccount, DeclaredKey};
-use super::setting::{
+use super::record::{Item, Record, item};
+use super::store::{Inventory, SettingWrite, Step, Store};
+use crate::setting::{
     OBJECT_LOCK, POLICY, PUBLIC_ACCESS_BLOCK, SETTINGS, SNAPSHOTS, Setting, VERSIONING,
 };
-use super::store::{Inventory, Step, Store};
 use crate::show::printable;
 
-/// The trust policy of a new role until the users and roles exist that it shall trust.
-const TRUSTS_NOBODY: &str =
-    r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"sts:AssumeRole"}}"#;
+/// The kind of a quota in the record.
+const QUOTA: &str = "quota";
 
 /// The changes that make a server match a file, in the order in which they are made.
 #[derive(Default, Serialize)]
@@ -40,6 +42,14 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     /// Differences that stay, each in a sentence.
     pub(super) notes: Vec<String>,
+    /// Why declared items are skipped, each in a sentence.
+    pub(super) conflicts: Vec<String>,
+    /// The declared items that are not applied.
+    #[serde(skip)]
+    pub(super) skipped_items: BTreeSet<Item>,
+    /// The subjects from which something may remain to be withdrawn.
+    #[serde(skip)]
+    pub(super) unfinished: BTreeSet<String>,
     /// The declared settings that cannot be compared, because they cannot be read. Each apply
     /// writes them.
     #[serde(skip)]
@@ -60,7 +70,16 @@ impl Plan {
         self.notes.push(format!("OM group {id} is down, so the bucket {name} stays as it is."));
         self.is_partial = true;
         self.skipped_buckets.push(name.clone());
+        self.unfinished.insert(format!("bucket {name}"));
         true
+    }
+
+    /// Drops all changes except those of these buckets.
+    pub(super) fn restrict_to(&mut self, buckets: &[BucketName]) {
+        let subjects = BTreeSet::from_iter(buckets.iter().map(|name| format!("bucket {name}")));
+        let dropped = self.changes.extract_if(.., |change| !subjects.contains(&change.owner));
+        self.unfinished.extend(dropped.map(|change| change.owner));
+        self.rewrites.retain(|(bucket, ..)| buckets.contains(bucket));
     }
 }
 
@@ -73,6 +92,9 @@ pub(super) struct Change {
     pub(super) action: Action,
     /// What it changes, such as `user ci`.
     pub(super) subject: String,
+    /// The subject as the record has it. An account has its id there, because its name can change.
+    #[serde(skip)]
+    pub(super) owner: String,
     /// What is added and removed, one in each line.
     details: Vec<String>,
     #[serde(skip)]
@@ -100,7 +122,7 @@ impl fmt::Display for Plan {
         }
         self.notes.iter().try_for_each(|note| writeln!(f, "Note: {}", printable(note)))?;
 
-        if self.changes.is_empty() {
+        if self.changes.is_empty() && self.conflicts.is_empty() {
             return writeln!(f, "Nothing to do.");
         }
         let [create, update, delete] = [Action::Create, Action::Update, Action::Delete]
@@ -109,10 +131,58 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Returns the plan, or a refusal that lists all conflicts.
+/// Returns what the server has recorded about a file.
+pub(super) async fn record_of(
+    store: &Store<'_>,
+    declaration: &Declaration,
+) -> anyhow::Result<Record> {
+    let accounts = store.accounts().await?;
+    let file = format!("{}/{}", store.account.id, declaration.name);
+    Record::read(store.api, file, declaration.content, items_of(declaration, &accounts)).await
+}
+
+/// Returns all that a later apply may have to withdraw.
+fn items_of(declaration: &Declaration, accounts: &[Account]) -> BTreeSet<Item> {
+    let mut items = BTreeSet::new();
+    for declared in &declaration.entities {
+        let properties = entity::declared_properties(declared);
+        items.extend(properties.map(|(kind, name)| item(&subject(declared), kind, &name)));
+    }
+    for (name, declared) in &declaration.buckets {
+        let fields = declared.values.keys().copied().chain(declared.quota.map(|_| QUOTA));
+        items.extend(fields.map(|field| item(&format!("bucket {name}"), field, "")));
+    }
+    for (name, declared) in &declaration.accounts {
+        let existing = accounts.iter().filter(|it| is_account(it, name, declared));
+        let ids = existing
+            .map(|it| it.id.clone())
+            .chain(declared.canonical_id.as_deref().map(account_id));
+        for owner in ids.map(|id| format!("account {id}")) {
+            items.extend(declared.access_keys.iter().flatten().map(|id| item(&owner, "key", id)));
+            items.extend(declared.quota.map(|_| item(&owner, QUOTA, "")));
+        }
+    }
+    items.extend(declaration.targets.iter().map(|it| target_item(&it.name)));
+    items
+}
+
+fn target_item(name: &str) -> Item {
+    item(&format!("target {name}"), "target", name)
+}
+
+/// Returns whether the table with this title means an account.
+fn is_account(account: &Account, title: &String, declared: &DeclaredAccount) -> bool {
+    match &declared.canonical_id {
+        Some(id) => account.canonical_id.0 == *id,
+        None => [&account.name, &account.id, &account.canonical_id.0].contains(&title),
+    }
+}
+
+/// Returns the plan.
 pub(super) async fn make(
     store: &Store<'_>,
     declaration: &Declaration,
+    record: &Record,
     prune: bool,
 ) -> anyhow::Result<Plan> {
     let inventory = store.inventory().await?;
@@ -120,10 +190,12 @@ pub(super) async fn make(
         store,
         declaration,
         inventory: &inventory,
+        record,
         prune,
         plan: Plan::default(),
         conflicts: Vec::new(),
         trust_steps: Vec::new(),
+        moved_keys: Vec::new(),
     };
 
     planner.accounts().await?;
@@ -138,31 +210,31 @@ pub(super) async fn make(
     }
 
     // Buckets are deleted before others are created, because the account may have a quota.
-    if prune {
-        planner.prune_buckets();
-    }
+    planner.undeclared_buckets().await?;
     for (name, declared) in &declaration.buckets {
-        planner.bucket(name, declared).await?;
+        planner.bucket(name, declared, prune).await?;
     }
     planner.check_bucket_count();
     planner.check_granted_buckets();
-    if prune {
-        planner.prune_targets();
-    }
+    planner.undeclared_targets();
 
     // An entity is deleted before the groups and policies to which it refers.
-    let undeclared = |entity: &&Entity| prune && existing.contains_key(&identity(entity));
-    for entity in inventory.entities.iter().rev().filter(undeclared) {
-        let keys = entity.access_keys.iter().map(|id| format!("- key {id}")).collect();
-        let step = Step::EditEntity(entity.kind, entity.name.clone(), vec![Edit::Purge]);
-        planner.add(Action::Delete, subject(entity), keys, vec![step]);
+    for entity in inventory.entities.iter().rev().filter(|it| existing.contains_key(&identity(it)))
+    {
+        if prune {
+            let keys = entity.access_keys.iter().map(|id| format!("- key {id}")).collect();
+            let step = Step::EditEntity(entity.kind, entity.name.clone(), vec![Edit::Purge]);
+            planner.add(Action::Delete, subject(entity), keys, vec![step]);
+        } else if record.withdraws_from(&subject(entity)) {
+            let (details, steps) = planner.withdrawals(entity);
+            planner.add(Action::Update, subject(entity), details, steps);
+        }
     }
-
-    if planner.conflicts.is_empty() {
-        return Ok(planner.plan);
+    for (subject, key) in std::mem::take(&mut planner.moved_keys) {
+        let details = vec![format!("+ key {}", key.access_key)];
+        planner.add(Action::Update, subject, details, vec![Step::ImportKey(key)]);
     }
-    let lines: String = planner.conflicts.iter().map(|line| format!("\n  {line}")).collect();
-    Err(ErrorResponse::conflict(format!("the file conflicts with the server:{lines}")).into())
+    Ok(Plan { conflicts: planner.conflicts, ..planner.plan })
 }
 
 fn identity(entity: &Entity) -> (&'static str, String) {
@@ -186,27 +258,38 @@ struct Planner<'a> {
     store: &'a Store<'a>,
     declaration: &'a Declaration,
     inventory: &'a Inventory,
+    record: &'a Record,
     prune: bool,
     plan: Plan,
     conflicts: Vec<String>,
     /// The steps that set trust policies once all users and roles exist.
     trust_steps: Vec<Step>,
+    /// The keys that change their user, each with the subject of the new one.
+    moved_keys: Vec<(String, ImportAccessKey)>,
 }
 
 impl Planner<'_> {
     fn add(&mut self, action: Action, subject: String, details: Vec<String>, steps: Vec<Step>) {
+        self.add_for(subject.clone(), action, subject, (details, steps));
+    }
+
+    fn add_for(
+        &mut self,
+        owner: String,
+        action: Action,
+        subject: String,
+        work: (Vec<String>, Vec<Step>),
+    ) {
+        let (details, steps) = work;
         if !steps.is_empty() {
-            self.plan.changes.push(Change { action, subject, details, steps });
+            self.plan.changes.push(Change { action, subject, owner, details, steps });
         }
     }
 
     async fn accounts(&mut self) -> anyhow::Result<()> {
         let mut seen = BTreeSet::new();
         for (name, declared) in &self.declaration.accounts {
-            let is_named = |account: &&Account| match &declared.canonical_id {
-                Some(id) => account.canonical_id.0 == *id,
-                None => [&account.name, &account.id, &account.canonical_id.0].contains(&name),
-            };
+            let is_named = |account: &&Account| is_account(account, name, declared);
             let found: Vec<_> = self.inventory.accounts.iter().filter(is_named).collect();
             let (id, existing) = match (&found[..], &declared.canonical_id) {
                 ([account], _) if seen.insert(&account.id) => (account.id.clone(), Some(*account)),
@@ -223,37 +306,103 @@ impl Planner<'_> {
                 }
             };
 
-            let (mut details, mut steps) = self.import_account(name, declared, existing).await?;
+            // Withdrawals come first, because a root has few keys.
+            let pruned_to = declared.access_keys.as_deref().filter(|_| self.prune);
+            let (mut details, mut steps) =
+                existing.map(|it| self.account_withdrawals(it, pruned_to)).unwrap_or_default();
+            let Some((more_details, more_steps)) =
+                self.import_account(name, declared, existing).await?
+            else {
+                self.add_for(
+                    format!("account {id}"),
+                    Action::Update,
+                    format!("account {name}"),
+                    (details, steps),
+                );
+                continue;
+            };
+            details.extend(more_details);
+            steps.extend(more_steps);
+
             let old_quota = existing.map(|account| account.quota).unwrap_or_default();
             if let Some(quota) = declared.quota.filter(|quota| *quota != old_quota) {
                 let [old, new] = [old_quota, quota]
                     .map(|quota| quota_line(quota.bytes, "buckets", quota.buckets));
                 details.extend(changed_lines(old, new));
-                steps.push(Step::SetAccountQuota(id, quota));
+                steps.push(Step::SetAccountQuota(id.clone(), quota));
             }
 
             let action = if existing.is_some() { Action::Update } else { Action::Create };
-            self.add(action, format!("account {name}"), details, steps);
+            self.add_for(
+                format!("account {id}"),
+                action,
+                format!("account {name}"),
+                (details, steps),
+            );
+        }
+
+        for account in self.inventory.accounts.iter().filter(|it| !seen.contains(&it.id)) {
+            let (owner, subject) =
+                (format!("account {}", account.id), format!("account {}", account.name));
+            self.add_for(owner, Action::Update, subject, self.account_withdrawals(account, None));
         }
         Ok(())
     }
 
-    /// Returns the details and the steps that give an account its names and its root's keys.
+    /// Returns the details and the steps that remove the keys and the quota that the file no longer
+    /// declares. With `pruned_to`, all root keys except these are removed.
+    fn account_withdrawals(
+        &self,
+        account: &Account,
+        pruned_to: Option<&[String]>,
+    ) -> (Vec<String>, Vec<Step>) {
+        let (owner, mut details, mut steps) =
+            (format!("account {}", account.id), Vec::new(), Vec::new());
+        if pruned_to.is_none() && !self.record.withdraws_from(&owner) {
+            return (details, steps);
+        }
+
+        for (access_key, (of_account, key)) in &self.inventory.keys {
+            let is_removed = || {
+                pruned_to.is_some_and(|kept| !kept.contains(access_key))
+                    || self.record.withdraws(item(&owner, "key", access_key))
+            };
+            if *of_account == account.id && key.user.is_none() && is_removed() {
+                details.push(format!("- key {access_key}"));
+                let (account, access_key) = (Some(account.id.clone()), access_key.clone());
+                steps.push(Step::DeleteKey(DeleteAccessKey { account, access_key }));
+            }
+        }
+        if let Some(line) = quota_line(account.quota.bytes, "buckets", account.quota.buckets)
+            && self.record.withdraws(item(&owner, QUOTA, ""))
+        {
+            details.push(format!("- {line}"));
+            steps.push(Step::SetAccountQuota(account.id.clone(), AccountQuota::default()));
+        }
+        (details, steps)
+    }
+
+    /// Returns the details and the steps that give an account its names and its root's keys, or
+    /// None if it cannot be created.
     async fn import_account(
         &mut self,
         name: &str,
         declared: &DeclaredAccount,
         existing: Option<&Account>,
-    ) -> anyhow::Result<(Vec<String>, Vec<Step>)> {
+    ) -> anyhow::Result<Option<(Vec<String>, Vec<Step>)>> {
         let (mut details, mut steps) = (Vec::new(), Vec::new());
-        let Some(canonical_id) = declared.canonical_id.clone() else { return Ok((details, steps)) };
+        let Some(canonical_id) = declared.canonical_id.clone() else {
+            return Ok(Some((details, steps)));
+        };
         let (id, subject) = (account_id(&canonical_id), format!("account {name}"));
         if id == self.store.account.id {
             let problem = "is the first account, which can have only a quota";
             self.conflicts.push(format!("The {subject} {problem}."));
+            return Ok(Some((details, steps)));
         }
 
         // Compare the names.
+        let conflicts_before = self.conflicts.len();
         let old_email = existing.and_then(|old| old.email.as_deref());
         let email = declared.email.as_deref().or(old_email);
         for (field, old, new) in [
@@ -275,74 +424,98 @@ impl Planner<'_> {
             details.extend(changed_lines(old.map(line), Some(line(new))));
         }
 
+        // An account whose new names are taken keeps its old ones.
+        let (mut name, mut email) = (name, email);
+        if self.conflicts.len() > conflicts_before {
+            let Some(old) = existing else { return Ok(None) };
+            (name, email, details) = (&old.name, old_email, Vec::new());
+        }
+
         // Compare the keys.
-        let mut keys = Vec::new();
+        let (mut keys, mut is_imported) = (Vec::new(), !details.is_empty());
         for access_key in declared.access_keys.iter().flatten() {
-            if let Some(secret_key) = self.missing_key(access_key, &id, &subject).await? {
-                details.push(format!("+ key {access_key}"));
-                let expires_ms = self.declaration.keys[access_key].expires_ms;
-                keys.push(RootKey { access_key: access_key.clone(), secret_key, expires_ms });
+            match self.compare_key(access_key, &id, &subject, &mut details).await? {
+                Some(Step::ImportKey(key)) if !key.is_replacement => {
+                    let ImportAccessKey { access_key, secret_key, expires_ms, .. } = key;
+                    keys.push(RootKey { access_key, secret_key, expires_ms });
+                    is_imported = true;
+                }
+                step => steps.extend(step),
             }
         }
-        if !details.is_empty() {
+        if is_imported {
             let (name, email) = (name.to_owned(), email.map(str::to_owned));
             steps.push(Step::ImportAccount(ImportAccount { canonical_id, name, email, keys }));
         }
+        Ok(Some((details, steps)))
+    }
 
-        let Some(kept) = declared.access_keys.as_ref().filter(|_| self.prune) else {
-            return Ok((details, steps));
-        };
-        for (access_key, (account, key)) in &self.inventory.keys {
-            if *account == id && key.user.is_none() && !kept.contains(access_key) {
-                details.push(format!("- key {access_key}"));
-                let (account, access_key) = (Some(id.clone()), access_key.clone());
-                steps.push(Step::DeleteKey(DeleteAccessKey { account, access_key }));
-            }
-        }
-        Ok((details, steps))
+    /// Returns an entity as it shall be.
+    fn target_of(&self, declared: &Entity, existing: Option<&Entity>) -> Entity {
+        let subject = subject(declared);
+        entity::target(declared, existing, |kind, name| {
+            self.prune || self.record.withdraws(item(&subject, kind, name))
+        })
+    }
+
+    /// Returns the details and the steps that only withdraw from an entity.
+    fn withdrawals(&self, existing: &Entity) -> (Vec<String>, Vec<Step>) {
+        let subject = subject(existing);
+        let is_removed = |kind: &str, name: &str| self.record.withdraws(item(&subject, kind, name));
+        let target = entity::target(&entity::bare(existing), Some(existing), is_removed);
+        let (details, edits) = entity::difference(&target, Some(existing));
+        let step = (!edits.is_empty()).then_some(Step::EditEntity(target.kind, target.name, edits));
+        (details, Vec::from_iter(step))
     }
 
     async fn entity(&mut self, declared: &Entity, existing: Option<&Entity>) -> anyhow::Result<()> {
         let subject = subject(declared);
-        let target = entity::target(declared, existing, self.prune);
+        let target = self.target_of(declared, existing);
 
         let can_move = matches!(target.kind, EntityKind::User | EntityKind::Group);
         let conflict = existing.and_then(|old| match () {
-            () if old.name != target.name => Some(format!("exists as {}", old.name)),
-            () if old.url != target.url => Some(format!("exists with the URL {}", old.url)),
+            () if old.name != target.name => Some(format!("exists as {}.", old.name)),
+            () if old.url != target.url => Some(format!("exists with the URL {}.", old.url)),
             () if old.path != target.path && !can_move => {
-                Some(format!("has the path {}, which cannot change", old.path))
+                Some(format!("has the path {}, which cannot change.", old.path))
             }
             () => None,
         });
-        self.conflicts.extend(conflict.map(|conflict| format!("The {subject} {conflict}.")));
-        if let Err(error) = meta::check_entity(&target) {
-            self.conflicts.push(format!("The {subject} has reached a limit. {error}"));
-        }
+        let limit =
+            meta::check_entity(&target).err().map(|it| format!("has reached a limit. {it}"));
 
-        let (mut details, mut edits) = entity::difference(&target, existing);
-        for edit in &mut edits {
-            self.postpone_trust(&target, existing, edit).await?;
-        }
-        let mut steps = Vec::new();
-        if !edits.is_empty() {
-            steps.push(Step::EditEntity(target.kind, target.name, edits));
-        }
-        for id in &declared.access_keys {
-            if let Some(secret_key) = self.missing_key(id, &declared.account, &subject).await? {
-                details.push(format!("+ key {id}"));
-                steps.push(Step::ImportKey(ImportAccessKey {
-                    service_account: None,
-                    account: None,
-                    user: declared.name.clone(),
-                    access_key: id.clone(),
-                    secret_key,
-                    expires_ms: self.declaration.keys[id].expires_ms,
-                    is_disabled: false,
-                }));
+        let (mut details, mut steps);
+        if let Some(conflict) = conflict.or(limit) {
+            self.conflicts.push(format!("The {subject} {conflict}"));
+            let skipped = entity::declared_properties(declared).filter(|(kind, _)| *kind != "key");
+            self.plan.skipped_items.extend(skipped.map(|(kind, name)| item(&subject, kind, &name)));
+            let Some(existing) = existing else { return Ok(()) };
+            (details, steps) = self.withdrawals(existing);
+        } else {
+            let mut edits;
+            (details, edits) = entity::difference(&target, existing);
+            for edit in &mut edits {
+                self.postpone_trust(&target, existing, edit).await?;
+            }
+
+            // The edits of a step are atomic, so withdrawals must not depend on an addition.
+            steps = existing.map(|it| self.withdrawals(it).1).unwrap_or_default();
+            if let [Step::EditEntity(_, _, removed)] = &steps[..] {
+                edits.retain(|edit| !removed.contains(edit));
+            }
+            if !edits.is_empty() {
+                steps.push(Step::EditEntity(target.kind, target.name.clone(), edits));
             }
         }
+        for id in &declared.access_keys {
+            steps.extend(self.compare_key(id, &declared.account, &subject, &mut details).await?);
+        }
 
+        let others = entity::undeclared_access(declared, &target);
+        if !others.is_empty() {
+            let others = others.join(", ");
+            self.plan.notes.push(format!("Beyond this file, the {subject} has: {others}."));
+        }
         let action = if existing.is_some() { Action::Update } else { Action::Create };
         self.add(action, subject, details, steps);
         Ok(())
@@ -362,6 +535,7 @@ impl Planner<'_> {
             return Ok(());
         }
         let old = existing.and_then(|old| old.trust_policy.as_ref()).map(|old| old.text.as_str());
+        let conflicts_before = self.conflicts.len();
         self.check_principals(&format!("trust policy of {}", subject(role)), names, old).await?;
 
         let meanwhile = match existing {
@@ -369,18 +543,21 @@ impl Planner<'_> {
             None => Edit::SetTrustPolicy(TRUSTS_NOBODY.to_owned().into()),
         };
         let edits = vec![std::mem::replace(edit, meanwhile)];
-        self.trust_steps.push(Step::EditEntity(role.kind, role.name.clone(), edits));
+        if self.conflicts.len() == conflicts_before {
+            self.trust_steps.push(Step::EditEntity(role.kind, role.name.clone(), edits));
+        }
         Ok(())
     }
 
     /// Checks a declared key of `subject`, which is in the account with this twelve-digit id. Returns
-    /// its secret if it must be imported.
-    async fn missing_key(
+    /// the step that it needs, and adds that to `details`.
+    async fn compare_key(
         &mut self,
         id: &str,
         own_account: &str,
         subject: &str,
-    ) -> anyhow::Result<Option<Secret>> {
+        details: &mut Vec<String>,
+    ) -> anyhow::Result<Option<Step>> {
         let DeclaredKey { user, secret, expires_ms } = &self.declaration.keys[id];
         let comparison = match secret.clone() {
             Some(secret_key) => {
@@ -391,6 +568,45 @@ impl Planner<'_> {
         };
         let is_expired = expires_ms.is_some_and(|ms| ms <= clock::now_ms());
 
+        let (account, access_key) = (Some(own_account.to_owned()), id.to_owned());
+        let request = |secret: &Secret, old: Option<&AccessKeyInfo>| {
+            ImportAccessKey {
+                account: account.clone(),
+                user: user.clone().unwrap_or_default(),
+                access_key: access_key.clone(),
+                secret_key: secret.clone(),
+                // A replacement never extends the life of a key.
+                expires_ms: expires_ms
+                    .iter()
+                    .copied()
+                    .chain(old.and_then(|it| it.expires_ms))
+                    .min(),
+                service_account: None,
+                is_disabled: old.is_some_and(|key| !key.is_active),
+                is_replacement: old.is_some(),
+            }
+        };
+        let has_expired =
+            |key: &AccessKeyInfo| key.expires_ms.is_some_and(|ms| ms <= clock::now_ms());
+        let is_shortened = |key: &AccessKeyInfo| {
+            expires_ms.is_some_and(|new| key.expires_ms.is_none_or(|old| new < old))
+        };
+        // The secret of a disabled key or of a suspended account cannot be compared, so it is set
+        // whenever the file changes.
+        let may_differ = comparison == KeyComparison::OtherSecret
+            || (comparison == KeyComparison::Unknown && self.record.is_new_content());
+
+        // A key that moves to another user is imported once it has been withdrawn from the old one.
+        if let (Some((account, key)), Some(secret)) = (self.inventory.keys.get(id), secret)
+            && let (Some(old), Some(_)) = (&key.user, user)
+            && account == own_account
+            && self.record.withdraws(item(&format!("user {old}"), "key", id))
+        {
+            let key = ImportAccessKey { is_replacement: false, ..request(secret, Some(key)) };
+            self.moved_keys.push((subject.to_owned(), key));
+            return Ok(None);
+        }
+
         let Self { conflicts, plan: Plan { notes, .. }, .. } = self;
         let (list, finding) = match (self.inventory.keys.get(id), secret) {
             (Some((account, _)), _) if account != own_account => {
@@ -399,13 +615,19 @@ impl Planner<'_> {
             (Some((_, key)), _) if key.user != *user => {
                 (conflicts, format!("belongs to {}", key.user.as_deref().unwrap_or("the root")))
             }
-            (Some(_), _) if comparison == KeyComparison::OtherSecret => {
-                let advice = "A key is never replaced, so give the new secret a new access key";
-                (conflicts, format!("exists with another secret. {advice}"))
+            (Some((_, key)), _) if is_expired && !has_expired(key) => {
+                details.push(format!("- key {id}, which has expired"));
+                return Ok(Some(Step::DeleteKey(DeleteAccessKey { account, access_key })));
             }
-            (Some((_, key)), _) if !key.is_active => {
-                (notes, "stays disabled, and its secret was not compared".to_owned())
+            (Some((_, key)), Some(secret))
+                if !has_expired(key) && (may_differ || is_shortened(key)) =>
+            {
+                let what = if is_shortened(key) { "expiry" } else { "secret" };
+                let state = if key.is_active { "" } else { ", and stays disabled" };
+                details.push(format!("~ key {id} gets the file's {what}{state}"));
+                return Ok(Some(Step::ImportKey(request(secret, Some(key)))));
             }
+            (Some((_, key)), _) if !key.is_active => (notes, "stays disabled".to_owned()),
             (Some((_, key)), _) if key.expires_ms != *expires_ms => {
                 (notes, "keeps its expiry, which is not the one in the file".to_owned())
             }
@@ -418,7 +640,10 @@ impl Planner<'_> {
             (None, None) => {
                 (conflicts, "does not exist, so it needs secret_file or secret_env".to_owned())
             }
-            (None, Some(secret)) => return Ok(Some(secret.clone())),
+            (None, Some(secret)) => {
+                details.push(format!("+ key {id}"));
+                return Ok(Some(Step::ImportKey(request(secret, None))));
+            }
         };
         list.push(format!("The key {id} of {subject} {finding}."));
         Ok(None)
@@ -433,6 +658,7 @@ impl Planner<'_> {
                 Ok(true) => {}
                 Err(refusal) if matches!(&*refusal.code, "bad_request" | "not_found") => {
                     self.conflicts.push(format!("The {subject} cannot be set: {refusal}."));
+                    continue;
                 }
                 Err(refusal) => return Err(refusal.into()),
             }
@@ -449,15 +675,18 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn prune_targets(&mut self) {
+    fn undeclared_targets(&mut self) {
         for TargetInfo { name, subscriptions, .. } in &self.inventory.targets {
-            if self.declaration.targets.iter().any(|declared| declared.name == *name) {
+            let is_removed = self.prune || self.record.withdraws(target_item(name));
+            if !is_removed || self.declaration.targets.iter().any(|declared| declared.name == *name)
+            {
                 continue;
             }
             if subscriptions.is_empty() {
                 let step = Step::DeleteTarget(name.clone());
                 self.add(Action::Delete, format!("target {name}"), Vec::new(), vec![step]);
             } else {
+                self.plan.unfinished.insert(format!("target {name}"));
                 self.plan.notes.push(format!(
                     "The target {name} is not in the file. A bucket uses it now, so it stays."
                 ));
@@ -465,31 +694,48 @@ impl Planner<'_> {
         }
     }
 
-    fn prune_buckets(&mut self) {
+    async fn undeclared_buckets(&mut self) -> anyhow::Result<()> {
         for (name, bucket) in &self.inventory.buckets {
+            if self.declaration.buckets.contains_key(name) || !self.store.manages(bucket) {
+                continue;
+            }
+
             // Another account could take the name of a granted bucket, and so lock an app out.
-            let is_named = self.declaration.buckets.contains_key(name)
-                || self.declaration.granted_buckets.contains(name);
-            if is_named || !self.store.manages(bucket) {
-                continue;
-            }
-            if self.plan.skips_silent(bucket) {
-                continue;
-            }
-            if bucket.keys > 0 || bucket.hidden != HiddenUsage::default() || bucket.is_blocked {
+            if self.prune && !self.declaration.granted_buckets.contains(name) {
+                if self.plan.skips_silent(bucket) {
+                    continue;
+                }
+                if bucket.keys == 0 && bucket.hidden == HiddenUsage::default() && !bucket.is_blocked
+                {
+                    let step = Step::DeleteBucket(name.clone());
+                    self.add(Action::Delete, format!("bucket {name}"), Vec::new(), vec![step]);
+                    continue;
+                }
                 let reason = if bucket.is_blocked { "is blocked" } else { "is not empty" };
                 let note =
                     format!("The bucket {name} is not in the file. It {reason}, so it stays.");
                 self.plan.notes.push(note);
-                continue;
             }
-            let step = Step::DeleteBucket(name.clone());
-            self.add(Action::Delete, format!("bucket {name}"), Vec::new(), vec![step]);
+            if self.record.withdraws_from(&format!("bucket {name}")) {
+                self.bucket(name, &BucketSettings::default(), false).await?;
+            }
         }
+        Ok(())
     }
 
-    async fn bucket(&mut self, name: &BucketName, declared: &BucketSettings) -> anyhow::Result<()> {
+    async fn bucket(
+        &mut self,
+        name: &BucketName,
+        declared: &BucketSettings,
+        prune: bool,
+    ) -> anyhow::Result<()> {
+        let (subject, record) = (format!("bucket {name}"), self.record);
+        let is_removed = |field: &str| prune || record.withdraws(item(&subject, field, ""));
         let (mut details, mut steps) = (Vec::new(), Vec::new());
+
+        // Each item counts as skipped until it is known to be applied.
+        let fields = declared.values.keys().copied().chain([QUOTA]);
+        self.plan.skipped_items.extend(fields.map(|field| item(&subject, field, "")));
         let (action, current) = match self.inventory.buckets.get(name) {
             Some(bucket) if !self.store.manages(bucket) => {
                 let problem = "belongs to another account, or is a link";
@@ -498,6 +744,11 @@ impl Planner<'_> {
             }
             Some(bucket) if self.plan.skips_silent(bucket) => return Ok(()),
             Some(bucket) if bucket.is_blocked => {
+                if record.withdraws_from(&subject) {
+                    let problem = "is blocked, so its settings cannot be withdrawn";
+                    self.conflicts.push(format!("The {subject} {problem}."));
+                }
+                self.plan.unfinished.insert(subject);
                 self.plan
                     .notes
                     .push(format!("The bucket {name} is blocked, so it stays as it is."));
@@ -510,8 +761,13 @@ impl Planner<'_> {
             }
         };
 
+        for field in SETTINGS.iter().map(|setting| setting.field).chain([QUOTA]) {
+            self.plan.skipped_items.remove(&item(&subject, field, ""));
+        }
+
         let old_quota = current.quota.unwrap_or_default();
-        let quota = declared.quota.unwrap_or(if self.prune { Quota::default() } else { old_quota });
+        let quota =
+            declared.quota.unwrap_or(if is_removed(QUOTA) { Quota::default() } else { old_quota });
         if quota != old_quota {
             let [old, new] =
                 [old_quota, quota].map(|quota| quota_line(quota.bytes, "objects", quota.count));
@@ -535,7 +791,9 @@ impl Planner<'_> {
                     // `versioning = false` would suspend a versioning that was never enabled.
                     Some(Value::Boolean(false)) => skipped.push(setting.field),
                     Some(value) => self.plan.rewrites.push((name.clone(), setting, value.clone())),
-                    None if self.prune && setting.is_pruned => skipped.push(setting.field),
+                    None if setting.is_pruned && is_removed(setting.field) => {
+                        skipped.push(setting.field)
+                    }
                     None => {}
                 }
                 continue;
@@ -545,15 +803,14 @@ impl Planner<'_> {
                 // The server may give every new bucket a schedule.
                 Some(_) if setting.field == SNAPSHOTS && matches!(action, Action::Create) => false,
                 Some(new) => old.is_none() && Setting::is_unset(new),
-                None => !(self.prune && setting.is_pruned),
+                None => !(setting.is_pruned && is_removed(setting.field)),
             };
             let [old_line, new_line] = [old, new].map(|value| value.map(|it| setting.line(it)));
             if stays || old_line == new_line {
                 continue;
             }
 
-            details.extend(changed_lines(old_line, new_line));
-            steps.push(Step::WriteSetting(name.clone(), setting, new.cloned()));
+            let conflicts_before = self.conflicts.len();
             match (setting.field, new) {
                 (VERSIONING, Some(Value::Boolean(false)))
                     if current.values.contains_key(OBJECT_LOCK) =>
@@ -573,16 +830,25 @@ impl Planner<'_> {
                 }
                 _ => {}
             }
+            if self.conflicts.len() == conflicts_before {
+                let seen = (action == Action::Update).then(|| old_line.clone());
+                let (bucket, value) = (name.clone(), new.cloned());
+                details.extend(changed_lines(old_line, new_line));
+                steps.push(Step::WriteSetting(SettingWrite { bucket, setting, value, seen }));
+            } else {
+                self.plan.skipped_items.insert(item(&subject, setting.field, ""));
+            }
         }
 
         if !skipped.is_empty() {
+            self.plan.unfinished.insert(subject.clone());
             self.plan.is_partial = true;
             self.plan.notes.push(format!(
                 "These settings of bucket {name} are neither suspended nor pruned: {}.",
                 skipped.join(", ")
             ));
         }
-        self.add(action, format!("bucket {name}"), details, steps);
+        self.add(action, subject, details, steps);
         Ok(())
     }
 
@@ -653,7 +919,7 @@ impl Planner<'_> {
         let mut declared = self.declaration.entities.iter().filter(|_| is_own);
         let entity = match declared.find(|it| it.kind == kind && it.name.eq_ignore_ascii_case(name))
         {
-            Some(declared) => Some(entity::target(declared, existing.as_ref(), self.prune)),
+            Some(declared) => Some(self.target_of(declared, existing.as_ref())),
             None => existing.filter(|_| !(is_own && self.prune)),
         };
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use admin_api::{
-    Client, DeleteAccessKey, DeleteBucket, GetAccount, ImportAccessKey, ImportAccount,
-    ListAccessKeys, ListAccounts, ListTargets, SetAccount, SetBucketQuota, SetTarget,
+    Client, DeleteAccessKey, DeleteBucket, ErrorResponse, GetAccount, ImportAccessKey,
+    ImportAccount, ListAccessKeys, ListAccounts, ListTargets, SetAccount, SetBucketQuota,
+    SetTarget,
 };
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use s3_client::S3Client;
 use toml::Value;
@@ -18,11 +19,10 @@ use wire::om::{
 };
 
 use super::file::{BucketSettings, SECTIONS};
-use super::is_denied;
-use super::setting::{POLICY, SETTINGS, Setting};
 use crate::address::s3_volume;
 use crate::api::buckets_in;
 use crate::iam::AccountEntities;
+use crate::setting::{POLICY, SETTINGS, Setting};
 
 /// A server. The settings of buckets go through S3, and all else through the admin API.
 pub(super) struct Store<'a> {
@@ -53,13 +53,45 @@ pub(super) enum Step {
     DeleteKey(DeleteAccessKey),
     ImportAccount(ImportAccount),
     CreateBucket(BucketName),
-    /// None deletes the setting.
-    WriteSetting(BucketName, &'static Setting, Option<Value>),
+    WriteSetting(SettingWrite),
     SetBucketQuota(BucketName, Quota),
     DeleteBucket(BucketName),
     SetAccountQuota(String, AccountQuota),
     SetTarget(Box<SetTarget>),
     DeleteTarget(String),
+}
+
+/// The change of one setting of a bucket.
+#[derive(Clone)]
+pub(super) struct SettingWrite {
+    pub(super) bucket: BucketName,
+    pub(super) setting: &'static Setting,
+    /// None deletes the setting.
+    pub(super) value: Option<Value>,
+    /// The line of the value that the plan has shown, or None if the plan creates the bucket.
+    pub(super) seen: Option<Option<String>>,
+}
+
+impl SettingWrite {
+    /// Fails if that would undo a change since the plan.
+    async fn run(self, s3: &S3Client) -> anyhow::Result<()> {
+        let Self { bucket, setting, value, seen } = self;
+        let Some(seen) = seen else { return setting.write(s3, &bucket, value.as_ref()).await };
+        let change = |current: Option<Value>| {
+            let [old, new] = [&current, &value].map(|it| it.as_ref().map(|it| setting.line(it)));
+            ensure!(
+                old == seen || old == new,
+                ErrorResponse::conflict("it has changed since the plan")
+            );
+            Ok(value.clone())
+        };
+        setting.update(s3, &bucket, change).await
+    }
+}
+
+/// Returns whether S3 has denied a request.
+pub(super) fn is_denied(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<s3_client::Error>().is_some_and(|error| error.kind() == "AccessDenied")
 }
 
 /// Rewrites a policy that has MinIO's meaning, because a file has no dialects and the same text could
@@ -90,7 +122,7 @@ fn translate(document: &mut PolicyDocument) -> Vec<String> {
 impl Step {
     /// Whether it writes or deletes a bucket's policy.
     pub(super) fn is_policy(&self) -> bool {
-        matches!(self, Self::WriteSetting(_, setting, _) if setting.field == POLICY)
+        matches!(self, Self::WriteSetting(write) if write.setting.field == POLICY)
     }
 }
 
@@ -106,13 +138,17 @@ impl<'a> Store<'a> {
         AccountEntities { api: self.api, account: None }
     }
 
+    pub(super) async fn accounts(&self) -> anyhow::Result<Vec<Account>> {
+        Ok(self.api.call_all(|after, max| ListAccounts { after, max }).await?)
+    }
+
     pub(super) async fn inventory(&self) -> anyhow::Result<Inventory> {
         let mut entities = Vec::new();
         for (kind, _) in SECTIONS {
             entities.extend(self.entities().all(kind).await?);
         }
 
-        let accounts = self.api.call_all(|after, max| ListAccounts { after, max }).await?;
+        let accounts = self.accounts().await?;
         let mut keys = BTreeMap::new();
         for Account { id, .. } in &accounts {
             let page =
@@ -176,9 +212,7 @@ impl<'a> Store<'a> {
                 api.call(ChangeTarget { name, action: TargetAction::Delete }).await?
             }
             Step::CreateBucket(bucket) => self.s3.create_bucket(bucket.as_str(), None).await?,
-            Step::WriteSetting(bucket, setting, value) => {
-                setting.write(&self.s3, &bucket, value.as_ref()).await?;
-            }
+            Step::WriteSetting(write) => write.run(&self.s3).await?,
             Step::SetBucketQuota(bucket, Quota { bytes, count }) => {
                 api.call(SetBucketQuota { volume: s3_volume(), bucket, bytes, count }).await?;
             }

@@ -9,9 +9,9 @@ use mirror::copy::SYSTEM_METADATA;
 const USER_METADATA_PREFIX: &str = "x-amz-meta-";
 const STORAGE_CLASS: HeaderName = HeaderName::from_static("x-amz-storage-class");
 
-/// The headers that CopyObject resets to the bucket's defaults unless the request repeats them.
-const STORAGE_SETTINGS: [HeaderName; 3] = [
-    STORAGE_CLASS,
+/// CopyObject resets these and the storage class to the bucket's defaults, unless the request
+/// repeats them.
+pub(super) static ENCRYPTION: [HeaderName; 2] = [
     HeaderName::from_static("x-amz-server-side-encryption"),
     HeaderName::from_static("x-amz-server-side-encryption-aws-kms-key-id"),
 ];
@@ -70,7 +70,7 @@ pub(super) fn for_copy(source: &HeaderMap, changes: &HeaderMap, is_in_place: boo
     let is_kept = |name: &HeaderName| {
         SYSTEM_METADATA.contains(name)
             || name.as_str().starts_with(USER_METADATA_PREFIX)
-            || (is_in_place && STORAGE_SETTINGS.contains(name))
+            || (is_in_place && (name == STORAGE_CLASS || ENCRYPTION.contains(name)))
     };
     let kept = source.iter().filter(|(name, _)| is_kept(name));
 

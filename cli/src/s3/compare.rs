@@ -1,20 +1,21 @@
 //! Compares two locations name by name: files below a folder, or objects below a prefix.
 //!
-//! Both listings have the order of keys, so one pass is enough, and memory does not grow with the
-//! number of names.
+//! Both listings are in the order of keys (`sort`), so one pass is enough, and memory does not grow
+//! with the number of names.
 
 use std::cmp::Ordering;
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use futures_util::stream::{self, BoxStream, Fuse, StreamExt};
+use anyhow::anyhow;
+use futures_util::stream::{self, BoxStream, Fuse, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use s3_client::{ObjectEntry, S3Client};
 
 use super::copy::objects;
+use super::exclude::Exclusions;
 use super::files::{FileKind, FileWalker};
-use super::transfer::time_of;
+use super::sort::sorted;
 use crate::address::S3Address;
 
 /// A file or object, and its name below the location that is compared.
@@ -41,8 +42,9 @@ pub(super) struct ItemPair {
 #[derive(Debug)]
 pub(super) enum ListingEntry {
     Item(SyncItem),
-    /// A link to a folder. What the other location has below this name is left alone.
-    Link(String),
+    /// Something that is not looked into, such as a link to a folder. What the other location has
+    /// under or below this name is left alone.
+    Skipped(String),
     /// The name of a file or folder that cannot be looked at, and why.
     Unreadable(String, anyhow::Error),
 }
@@ -54,8 +56,8 @@ pub(super) type Listing<'a> = BoxStream<'a, anyhow::Result<ListingEntry>>;
 pub(super) struct ItemPairs<'a> {
     source: PeekableListing<'a>,
     target: PeekableListing<'a>,
-    /// The latest link to a folder.
-    link: Option<String>,
+    /// The skipped names that others may still lie below, each with a slash at its end.
+    skipped: Vec<String>,
     is_over: bool,
 }
 
@@ -77,7 +79,7 @@ impl ListingEntry {
     pub(super) fn name(&self) -> &str {
         match self {
             Self::Item(item) => &item.name,
-            Self::Link(name) | Self::Unreadable(name, _) => name,
+            Self::Skipped(name) | Self::Unreadable(name, _) => name,
         }
     }
 }
@@ -100,7 +102,7 @@ impl<'a> ItemPairs<'a> {
         Self {
             source: PeekableListing::new(source),
             target: PeekableListing::new(target),
-            link: None,
+            skipped: Vec::new(),
             is_over: false,
         }
     }
@@ -121,20 +123,24 @@ impl<'a> ItemPairs<'a> {
 
             let source = if order.is_le() { self.source.next.take() } else { None };
             let target = if order.is_ge() { self.target.next.take() } else { None };
-            if let (Some(link), Some(listed)) = (&self.link, source.as_ref().or(target.as_ref()))
-                && listed.name().starts_with(link)
-            {
-                continue;
-            }
+            let name = source.as_ref().or(target.as_ref())?.name().to_owned();
+            self.skipped.retain(|folder| name < *folder || name.starts_with(folder));
+            let is_hidden = self.skipped.iter().any(|folder| name.starts_with(folder))
+                || [&source, &target].iter().any(|it| matches!(it, Some(ListingEntry::Skipped(_))));
 
             match (source, target) {
                 (Some(ListingEntry::Unreadable(_, error)), _)
                 | (_, Some(ListingEntry::Unreadable(_, error))) => {
                     return Some(Err(error));
                 }
-                (Some(ListingEntry::Link(name)), _) | (_, Some(ListingEntry::Link(name))) => {
-                    self.link = Some(name)
+                (Some(ListingEntry::Item(_)), _) if is_hidden => {
+                    let why = "the target has a link, a pipe or a device in its place";
+                    return Some(Err(anyhow!("{name} was not copied, because {why}")));
                 }
+                (Some(ListingEntry::Skipped(_)), _) | (_, Some(ListingEntry::Skipped(_))) => {
+                    self.skipped.push(format!("{}/", name.trim_end_matches('/')));
+                }
+                _ if is_hidden => {}
                 (source, target) => {
                     return Some(Ok(ItemPair { source: item(source), target: item(target) }));
                 }
@@ -164,16 +170,22 @@ fn item(listed: Option<ListingEntry>) -> Option<SyncItem> {
 }
 
 /// Lists the files below a folder.
-pub(super) fn files(folder: &Path) -> anyhow::Result<Listing<'static>> {
-    let listed = FileWalker::below(folder)?.map(|entry| {
-        Ok(match entry.kind {
+pub(super) fn files(folder: &Path, exclusions: &Exclusions) -> anyhow::Result<Listing<'static>> {
+    let exclusions = exclusions.clone();
+    let listed = FileWalker::below(folder, exclusions.clone())?.filter_map(move |entry| {
+        let is_excluded = exclusions.contains(&entry.name);
+        Some(Ok(match entry.kind {
+            FileKind::File(_) if is_excluded => return None,
             FileKind::File(found) => ListingEntry::Item(SyncItem {
                 name: entry.name,
                 content: FileOrObject::File(entry.path, found),
             }),
-            FileKind::Link => ListingEntry::Link(entry.name),
-            FileKind::Unreadable(error) => ListingEntry::Unreadable(entry.name, error),
-        })
+            FileKind::Unreadable(error) if !is_excluded => {
+                ListingEntry::Unreadable(entry.name, error)
+            }
+            // An excluded link may stand for a folder whose contents are not excluded.
+            FileKind::Skipped | FileKind::Unreadable(_) => ListingEntry::Skipped(entry.name),
+        }))
     });
     Ok(stream::iter(listed).boxed())
 }
@@ -184,10 +196,18 @@ pub(super) fn files(folder: &Path) -> anyhow::Result<Listing<'static>> {
 pub(super) fn keys<'a>(
     client: &'a S3Client,
     location: &'a S3Address,
+    exclusions: &'a Exclusions,
     with_folders: bool,
     is_source: bool,
 ) -> Listing<'a> {
-    let listed = objects(client, location, &s3_client::Revision::Current).map(|object| {
+    let listed = objects(client, location, &s3_client::Revision::Current);
+
+    // A server that pages out of order can list a key twice, and the second would look surplus.
+    let mut last_key = None;
+    let is_new = move |object: &ObjectEntry| {
+        std::future::ready(last_key.replace(object.key.clone()).as_ref() != Some(&object.key))
+    };
+    let listed = sorted(listed, |object| &object.key).try_filter(is_new).map(|object| {
         let object = object?;
         let name = object.key.get(location.key.len()..).unwrap_or_default().to_owned();
         let address = S3Address::new(&location.bucket, &object.key);
@@ -195,6 +215,7 @@ pub(super) fn keys<'a>(
     });
 
     let is_included = move |listed: &anyhow::Result<ListingEntry>| match listed {
+        Ok(entry) if exclusions.contains(entry.name()) => false,
         Ok(ListingEntry::Item(item)) if (is_source || with_folders) && item.size() > 0 => true,
         Ok(ListingEntry::Item(item)) => {
             !item.name.is_empty() && (with_folders || !item.name.ends_with('/'))
@@ -204,19 +225,6 @@ pub(super) fn keys<'a>(
     listed.filter(move |listed| std::future::ready(is_included(listed))).boxed()
 }
 
-/// Returns whether a file and an object of the same length have the same content, as far as their
-/// times tell.
-pub(super) fn times_agree(file: &Metadata, object: &ObjectEntry, is_upload: bool) -> bool {
-    let Some(stored_s) = stored_s(object) else { return false };
-    let modified =
-        i32::try_from(file.mtime_nsec()).ok().and_then(|ns| Timestamp::new(file.mtime(), ns).ok());
-    let is_fetched = modified.is_some() && modified == time_of(stored_s, &object.etag);
-    // A file that replaced another one can have an old `mtime`, but its `ctime` is new.
-    // A date in the future is from a wrong clock and proves nothing.
-    let is_past = stored_s <= (wire::clock::now_ms() / 1000) as i64;
-    is_fetched || (is_upload && is_past && file.mtime().max(file.ctime()) < stored_s)
-}
-
 /// Returns when an object was written, in seconds since 1970.
 pub(super) fn stored_s(object: &ObjectEntry) -> Option<i64> {
     object.last_modified.parse().ok().map(|time: Timestamp| time.as_second())
@@ -224,8 +232,6 @@ pub(super) fn stored_s(object: &ObjectEntry) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use anyhow::anyhow;
-
     use super::*;
 
     fn listing(names: &[&str]) -> Listing<'static> {
@@ -234,7 +240,7 @@ mod tests {
             .map(|name| match *name {
                 "unreadable" => Ok(ListingEntry::Unreadable("z".to_owned(), anyhow!("unreadable"))),
                 "broken" => Err(anyhow!("broken")),
-                name if name.ends_with('/') => Ok(ListingEntry::Link(name.to_owned())),
+                name if name.ends_with('/') => Ok(ListingEntry::Skipped(name.to_owned())),
                 name => {
                     let object = ObjectEntry {
                         key: name.to_owned(),
@@ -277,7 +283,8 @@ mod tests {
     #[tokio::test]
     async fn what_a_link_hides_is_not_missing() {
         assert_eq!(pairs(&["a", "l/", "m"], &["l/a", "l/b/c", "l0"]).await, ["a -", "- l0", "m -"]);
-        assert_eq!(pairs(&["l/a", "m"], &["l/"]).await, ["m -"]);
+        let found = pairs(&["l/a", "m"], &["l/"]).await;
+        assert!(found[0].starts_with("l/a was not copied") && found[1..] == ["m -"], "{found:?}");
     }
 
     #[tokio::test]

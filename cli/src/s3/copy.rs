@@ -11,10 +11,12 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use mirror::remote::RemoteBucket;
 use s3_client::{ListPages, ListRequest, ObjectEntry, Revision, S3Client};
 use serde_json::json;
 
 use super::attributes::AttributeArgs;
+use super::exclude::Exclusions;
 use super::files::{FileKind, FileWalker};
 use super::source::SourceArgs;
 use super::steps::{self, CopyStep, run_concurrently};
@@ -34,6 +36,7 @@ Examples:
   ferrozone cp s3://archive/a.txt a.txt --version-id ID
   ferrozone cp -r s3://archive/2026 restored --snapshot monday
   ferrozone cp notes s3://archive/ --content-type text/plain --metadata author=ann
+  ferrozone cp -r s3://archive s3://archive             # apply the default encryption
   tar c folder | ferrozone cp - s3://backup/folder.tar
 
 Several sources need a folder as their target. Each keeps its name there, also if it is a folder.
@@ -93,11 +96,10 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
     let pairs = pairs(&args.places, args.recursive)?;
     let is_json = args.server.json;
 
-    let options = TransferOptions {
-        is_resumable: false,
-        revision: args.source.revision(),
-        attributes: args.attributes.headers(),
-    };
+    let (revision, attributes) = (args.source.revision(), args.attributes.headers());
+    let is_encrypting =
+        attributes.is_empty() && revision == Revision::Current && is_in_place(&pairs);
+    let options = TransferOptions { is_resumable: false, revision, attributes, is_encrypting };
     check_options(&pairs, args.recursive, &options)?;
 
     steps::run(&args.server, options, async |transfers| {
@@ -105,6 +107,9 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
         for (source, _) in &pairs {
             if let Address::S3(from) = source {
                 args.source.check(&transfers.client, &from.bucket).await?;
+                if is_encrypting {
+                    require_default_encryption(&transfers.client, from).await?;
+                }
             }
         }
 
@@ -117,7 +122,7 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
                 print_result(is_json, &json!({"copied": 1, "failed": 0}), "")?;
                 return Ok(ExitCode::SUCCESS);
             }
-            [(Address::S3(from), Address::Standard)] => {
+            [(Address::S3(from), to)] if is_standard_output(to) => {
                 from.require_key()?;
                 fetch(&transfers.client, from, revision, write_out).await?;
                 return Ok(ExitCode::SUCCESS);
@@ -142,6 +147,34 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
         outcome(failed, "copied")
     })
     .await
+}
+
+fn is_standard_output(address: &Address) -> bool {
+    match address {
+        Address::Path(path) => path == Path::new("/dev/stdout"),
+        other => *other == Address::Standard,
+    }
+}
+
+/// Returns whether an object or a folder is copied onto itself.
+fn is_in_place(pairs: &[(Address, Address)]) -> bool {
+    let [(Address::S3(from), Address::S3(to))] = pairs else { return false };
+    match from.is_folder() {
+        true => from.bucket == to.bucket && from.key == to.folder(),
+        false => *from == named(to, last_name(&from.key)),
+    }
+}
+
+/// Without new metadata, only the default encryption makes a copy in place differ from its source.
+async fn require_default_encryption(client: &S3Client, place: &S3Address) -> anyhow::Result<()> {
+    match (RemoteBucket { client, name: &place.bucket }).default_encryption().await? {
+        Some(_) => Ok(()),
+        None => Err(usage(format!(
+            "{place} is both the source and the target. To encrypt it in place, first run: ferrozone \
+             bucket encryption s3://{} --sse-s3",
+            place.bucket
+        ))),
+    }
 }
 
 /// Rejects options that would have no effect on a source or its target.
@@ -217,7 +250,9 @@ async fn run_all(
     act: impl AsyncFn(CopyStep) -> anyhow::Result<String>,
 ) -> anyhow::Result<(u64, u64)> {
     // All sources are planned before the first step, so a wrong one leaves nothing half done.
-    let plans = pairs.iter().map(|(from, to)| plan(transfers, from, to, is_recursive, is_move));
+    let plans = pairs
+        .iter()
+        .map(|(from, to)| plan(transfers, (from, to), pairs.len() == 1, is_recursive, is_move));
     let steps = stream::iter(plans.collect::<Result<Vec<_>, _>>()?).flatten();
     let mut steps = steps::begin_listing(steps).await?;
 
@@ -332,15 +367,17 @@ fn outcome(failed: u64, done: &str) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a step for each file or object of the source.
+/// Returns a step for each file or object of the source. Unless `is_target_named`, the user has
+/// named only the folder that the target lies in.
 fn plan<'a>(
     transfers: &'a Transfers,
-    source: &'a Address,
-    target: &'a Address,
+    (source, target): (&'a Address, &'a Address),
+    is_target_named: bool,
     is_recursive: bool,
     is_move: bool,
 ) -> anyhow::Result<BoxStream<'a, PlannedStep>> {
-    let Transfers { client, options: TransferOptions { revision, attributes, .. }, .. } = transfers;
+    let Transfers { client, options: TransferOptions { revision, .. }, .. } = transfers;
+    let above = move |path: &Path| path.parent().filter(|_| !is_target_named).map(Path::to_owned);
     Ok(match (source, target) {
         (Address::Path(file), Address::S3(to)) => uploads(file, to, is_recursive)?,
         (Address::S3(from), Address::Path(folder)) if is_recursive => below(
@@ -348,24 +385,33 @@ fn plan<'a>(
             from,
             revision,
             |_| false,
-            |from_key| {
+            move |from_key| {
                 let file = path_below(folder, relative(&from_key.key, &from.key));
                 Ok(CopyStep::Download {
                     file: file.with_context(|| format!("fetch {from_key}"))?,
                     from: from_key,
+                    folder: above(folder).or(Some(folder.clone())),
                 })
             },
         ),
         (Address::S3(from), Address::Path(file)) => {
             from.require_key()?;
-            let file = match file.is_dir() || file.as_os_str().as_encoded_bytes().ends_with(b"/") {
-                true => path_below(file, last_name(&from.key))?,
-                false => file.clone(),
+            let (file, folder) = match file.is_dir()
+                || file.as_os_str().as_encoded_bytes().ends_with(b"/")
+            {
+                true => {
+                    (path_below(file, last_name(&from.key))?, above(file).or(Some(file.clone())))
+                }
+                false => (file.clone(), above(file)),
             };
-            stream::iter([Ok(CopyStep::Download { from: from.clone(), file })]).boxed()
+            stream::iter([Ok(CopyStep::Download { from: from.clone(), file, folder })]).boxed()
         }
         (Address::S3(from), Address::S3(to)) if is_recursive => {
             let folder = to.folder();
+            if !is_move && from.bucket == to.bucket && folder == from.key {
+                let in_place = |from: S3Address| Ok(CopyStep::Within { to: from.clone(), from });
+                return Ok(below(client, from, revision, |_| false, in_place));
+            }
             if from.bucket == to.bucket && folder.starts_with(&from.key) {
                 return Err(usage(format!(
                     "{to} is inside {from}, so the copies would be copied again: choose another \
@@ -394,7 +440,7 @@ fn plan<'a>(
         (Address::S3(from), Address::S3(to)) => {
             from.require_key()?;
             let to = named(to, last_name(&from.key));
-            if *from == to && *revision == Revision::Current && attributes.is_empty() {
+            if *from == to && is_move {
                 return Err(usage(format!("{from} is both the source and the target")));
             }
             stream::iter([Ok(CopyStep::Within { from: from.clone(), to })]).boxed()
@@ -432,13 +478,15 @@ fn uploads(
 
     let folder = to.folder();
     let bucket = to.bucket.clone();
-    let steps = FileWalker::below(source)?.filter_map(move |entry| match entry.kind {
-        FileKind::File(_) => {
-            let to = S3Address::new(&bucket, &format!("{folder}{}", entry.name));
-            Some(Ok(CopyStep::Upload { file: entry.path, to }))
+    let steps = FileWalker::below(source, Exclusions::default())?.filter_map(move |entry| {
+        match entry.kind {
+            FileKind::File(_) => {
+                let to = S3Address::new(&bucket, &format!("{folder}{}", entry.name));
+                Some(Ok(CopyStep::Upload { file: entry.path, to }))
+            }
+            FileKind::Skipped => None,
+            FileKind::Unreadable(error) => Some(Err(error)),
         }
-        FileKind::Link => None,
-        FileKind::Unreadable(error) => Some(Err(error)),
     });
     Ok(stream::iter(steps).boxed())
 }

@@ -19,6 +19,7 @@ use super::snapshot;
 use crate::address::{S3Address, parse_bucket_address};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, is_agreed, not_found, print, print_result, usage};
+use crate::s3::sort::KEY_SEARCH_MAX;
 use crate::show::{count, printable, quoted, size};
 use crate::snapshot_client::SnapshotClient;
 
@@ -242,16 +243,17 @@ async fn listed(
     object: &S3Address,
     version_id: Option<&str>,
 ) -> Result<Option<bool>, Error> {
-    // A key is listed before all longer keys that start with it.
     let search = async {
         let Some(id) = version_id else {
-            return Ok(first_keys(client, object, 1).await?.contains(&object.key));
+            return Ok(first_keys(client, object, KEY_SEARCH_MAX).await?.contains(&object.key));
         };
         let mut pages = client.version_pages(&object.bucket, &object.key);
         while let Some(page) = pages.next().await? {
-            let decisive = page.iter().find(|it| it.key != object.key || it.version_id == id);
-            if let Some(version) = decisive {
-                return Ok(version.key == object.key);
+            if page.iter().any(|it| it.key == object.key && it.version_id == id) {
+                return Ok(true);
+            }
+            if page.last().is_some_and(|it| it.key != object.key) {
+                break;
             }
         }
         Ok(false)
@@ -263,11 +265,15 @@ async fn listed(
 }
 
 /// Returns the first `max` keys that start with an address.
-async fn first_keys(client: &S3Client, prefix: &S3Address, max: u32) -> Result<Vec<String>, Error> {
-    let request =
-        ListRequest { prefix: prefix.key.clone(), max_keys: Some(max), ..ListRequest::default() };
+async fn first_keys(
+    client: &S3Client,
+    prefix: &S3Address,
+    max: usize,
+) -> Result<Vec<String>, Error> {
+    let max_keys = u32::try_from(max).ok();
+    let request = ListRequest { prefix: prefix.key.clone(), max_keys, ..ListRequest::default() };
     let (mut pages, mut keys) = (client.list_pages(&prefix.bucket, request), Vec::new());
-    while keys.len() < max as usize
+    while keys.len() < max
         && let Some(page) = pages.next().await?
     {
         keys.extend(page.objects.into_iter().map(|object| object.key));

@@ -1,7 +1,7 @@
 //! `ferrozone du`: says how much the objects in buckets and folders take, and how much their older
 //! versions and snapshots do.
 //!
-//! The listing is in the order of keys, so a folder is complete, and its line is printed, when the
+//! The listing is sorted by keys, so a folder is complete, and its line is printed, when the
 //! first key after it comes. Memory does not grow with the number of keys or folders.
 
 use std::process::ExitCode;
@@ -9,13 +9,14 @@ use std::process::ExitCode;
 use clap::Args;
 use futures_util::stream::{self, StreamExt};
 use indicatif::ProgressBar;
-use s3_client::{ListRequest, S3Client, VersionEntry};
+use s3_client::{S3Client, VersionEntry};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{ConnectionArgs, write_out};
 use crate::address::S3Address;
 use crate::output::report;
+use crate::s3::sort::sorted;
 use crate::show::{count, counter, size};
 use crate::snapshot_client::{
     SnapshotClient, SnapshotListing, buckets_without_links, schedule_text,
@@ -196,24 +197,16 @@ async fn measure(
     let complete =
         |folder: &str, usage: &PrefixUsage| show(&S3Address::new(&place.bucket, folder), usage);
 
-    if with_versions {
-        let mut pages = client.version_pages(&place.bucket, &place.key);
-        while let Some(page) = pages.next().await? {
-            for version in &page {
-                folders.add(&version.key, &PrefixUsage::of_version(version), complete)?;
-            }
-            bar.inc(page.len() as u64);
-        }
-    } else {
-        let request = ListRequest { prefix: place.key.clone(), ..ListRequest::default() };
-        let mut pages = client.list_pages(&place.bucket, request);
-        while let Some(page) = pages.next().await? {
-            for object in &page.objects {
-                let usage = PrefixUsage { size: object.size_bytes, objects: 1, older: None };
-                folders.add(&object.key, &usage, complete)?;
-            }
-            bar.inc(page.objects.len() as u64);
-        }
+    let versions = mirror::listing::versions(client, place.location(), with_versions);
+    let counter = bar.clone();
+    let versions = versions.inspect(move |_| counter.inc(1)).boxed();
+    let mut versions = if depth > 0 { sorted(versions, |it| &it.key) } else { versions };
+    while let Some(version) = versions.next().await.transpose()? {
+        let usage = match with_versions {
+            true => PrefixUsage::of_version(&version),
+            false => PrefixUsage { size: version.size_bytes, objects: 1, older: None },
+        };
+        folders.add(&version.key, &usage, complete)?;
     }
 
     while let [_, .., (folder, sum)] = folders.open.as_slice() {

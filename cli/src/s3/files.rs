@@ -2,7 +2,8 @@
 //!
 //! A listing of S3 has the same order, so the two can be compared in one pass. Memory grows with
 //! the size of the largest folders, not with the number of files. Links to files are followed.
-//! Links to folders are not: they may form a circle or lead out of the folder.
+//! Links to folders are not: they may form a circle or lead out of the folder. A link that leads
+//! nowhere is unreadable, because its disk may only be unmounted.
 
 use std::fs::{DirEntry, Metadata};
 use std::io;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 
+use super::exclude::Exclusions;
 use super::steps::shown;
 
 /// Something below a folder.
@@ -25,8 +27,8 @@ pub(super) struct FileEntry {
 #[derive(Debug)]
 pub(super) enum FileKind {
     File(Metadata),
-    /// A link to a folder, which is not followed.
-    Link,
+    /// A link to a folder, a pipe, a socket or a device.
+    Skipped,
     /// A file or folder that cannot be looked at.
     Unreadable(anyhow::Error),
 }
@@ -36,6 +38,7 @@ pub(super) struct FileWalker {
     /// The folders from the outermost to the current one, each with the names that are still to
     /// come.
     open: Vec<std::vec::IntoIter<UnvisitedPath>>,
+    exclusions: Exclusions,
 }
 
 /// A name in a folder that was read. Folders are read when their turn comes.
@@ -46,13 +49,18 @@ struct UnvisitedPath {
 }
 
 impl FileWalker {
-    pub(super) fn below(root: &Path) -> anyhow::Result<Self> {
+    /// Excluded folders are not entered. Other excluded entries are still returned.
+    pub(super) fn below(root: &Path, exclusions: Exclusions) -> anyhow::Result<Self> {
         let names = read(root, b"").with_context(|| format!("read folder {}", root.display()))?;
-        Ok(Self { open: vec![names] })
+        Ok(Self { open: vec![names], exclusions })
     }
 
-    /// Returns what an entry is, or `None` if it is neither a file nor a folder.
+    /// Returns what an entry is, or `None` if it is a folder or is gone.
     fn classify(&mut self, entry: &UnvisitedPath) -> Option<FileKind> {
+        let name = String::from_utf8_lossy(&entry.name);
+        if entry.is_folder && self.exclusions.has_folder_of(&name) {
+            return None;
+        }
         if std::str::from_utf8(&entry.name).is_err() {
             return Some(FileKind::Unreadable(anyhow!(
                 "{} has a name that is not UTF-8",
@@ -72,20 +80,22 @@ impl FileWalker {
             return Some(FileKind::Unreadable(anyhow!(error).context(context)));
         }
 
-        match entry.path.metadata() {
-            Ok(found) if found.is_dir() => {
-                eprintln!("ferrozone: skipped {}: it is a link to a folder", shown(&entry.path));
-                Some(FileKind::Link)
+        let why = match entry.path.metadata() {
+            Ok(found) if found.is_file() => return Some(FileKind::File(found)),
+            Ok(found) if found.is_dir() => "a link to a folder",
+            Ok(_) => "not a file",
+            Err(error) => {
+                let is_link = entry.path.is_symlink();
+                let verb = if is_link { "follow the link" } else { "look at" };
+                let is_gone = !is_link && error.kind() == io::ErrorKind::NotFound;
+                let error = anyhow!(error).context(format!("{verb} {}", entry.path.display()));
+                return (!is_gone).then_some(FileKind::Unreadable(error));
             }
-            Ok(found) if found.is_file() => Some(FileKind::File(found)),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Some(FileKind::Unreadable(
-                anyhow!(error).context(format!("look at {}", entry.path.display())),
-            )),
-            Ok(_) | Err(_) => {
-                eprintln!("ferrozone: skipped {}: it is not a file", shown(&entry.path));
-                None
-            }
+        };
+        if !self.exclusions.contains(&name) {
+            eprintln!("ferrozone: skipped {}: it is {why}", shown(&entry.path));
         }
+        Some(FileKind::Skipped)
     }
 }
 
@@ -146,7 +156,8 @@ mod tests {
         std::os::unix::fs::symlink("a", dir.path().join("c")).unwrap();
         std::fs::write(dir.path().join(std::ffi::OsStr::from_bytes(b"\xff")), "").unwrap();
 
-        let entries: Vec<_> = FileWalker::below(dir.path()).unwrap().collect();
+        let entries: Vec<_> =
+            FileWalker::below(dir.path(), Exclusions::default()).unwrap().collect();
         let files: Vec<_> = entries
             .iter()
             .filter(|entry| matches!(entry.kind, FileKind::File(_)))
@@ -159,14 +170,15 @@ mod tests {
         assert!(
             matches!(
                 others[0],
-                FileEntry { name, kind: FileKind::Link, .. } if name == "b/circle/"
+                FileEntry { name, kind: FileKind::Skipped, .. } if name == "b/circle/"
             ),
             "{others:?}"
         );
         assert!(
-            matches!(others[1].kind, FileKind::Unreadable(_)) && others.len() == 2,
+            others[1..].iter().all(|it| matches!(it.kind, FileKind::Unreadable(_)))
+                && others.len() == 3,
             "{others:?}"
         );
-        assert!(FileWalker::below(&dir.path().join("absent")).is_err());
+        assert!(FileWalker::below(&dir.path().join("absent"), Exclusions::default()).is_err());
     }
 }

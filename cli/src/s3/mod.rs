@@ -1,9 +1,10 @@
 //! The everyday commands for buckets and objects, from `mb` to `rb`. They work with any S3 server.
 //!
 //! Code map:
-//! * `files`: what is in a folder;
+//! * `files`: what is in a folder; `file_state`: whether one has changed; `destination`: where a
+//!   download goes;
 //! * `copy`: which files become which objects; `sync` and `compare`: what differs between two
-//!   places;
+//!   places. They use `exclude`, `sort` and `proofs`;
 //! * `source`, `attributes`: which version `cp` reads, and the metadata that it sets;
 //! * `delete`: `rm` and `rb`;
 //! * `steps`: copies and moves several files or objects at once; `transfer`: one of them;
@@ -18,15 +19,19 @@ mod attributes;
 mod compare;
 mod copy;
 mod delete;
+mod destination;
 mod du;
+mod exclude;
+mod file_state;
 mod files;
 mod mirror;
-mod point_in_time;
+mod proofs;
 mod restore;
 mod restore_report;
 mod selector;
 mod share;
 pub(crate) mod snapshot;
+mod sort;
 mod source;
 mod steps;
 mod sync;
@@ -43,7 +48,7 @@ use self::source::SourceArgs;
 use crate::address::{S3Address, parse_bucket_address};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, not_found, print_result, write_out};
-use crate::show::{printable, size};
+use crate::show::{printable, server_time, size};
 
 pub(crate) use self::copy::{CpArgs, MvArgs};
 pub(crate) use self::delete::{RbArgs, RmArgs, delete_bucket, rb, rm};
@@ -156,8 +161,9 @@ pub(crate) async fn create_bucket(
 pub(crate) async fn list_buckets(connection: &ConnectionArgs) -> anyhow::Result<()> {
     for bucket in connection.s3_client()?.list_buckets().await? {
         let entry = json!({"bucket": bucket.name, "created": bucket.creation_date});
-        let line =
-            || format!("{}  s3://{}\n", when(&bucket.creation_date), printable(&bucket.name));
+        let line = || {
+            format!("{}  s3://{}\n", server_time(&bucket.creation_date), printable(&bucket.name))
+        };
         write_out(output::format(connection.json, &entry, line)?.as_bytes())?;
     }
     Ok(())
@@ -199,7 +205,7 @@ async fn list_objects(client: &S3Client, place: &S3Address, args: &LsArgs) -> an
     while let Some(page) = pages.next().await? {
         let mut text = String::new();
         for folder in &page.common_prefixes {
-            let line = || format!("{:19}  {:>10}  {}\n", "", "folder", printable(folder));
+            let line = || format!("{:23}  {:>10}  {}\n", "", "folder", printable(folder));
             text += &output::format(is_json, &json!({ "prefix": folder }), line)?;
         }
         for object in &page.objects {
@@ -208,8 +214,9 @@ async fn list_objects(client: &S3Client, place: &S3Address, args: &LsArgs) -> an
                 "last_modified": object.last_modified,
             });
             text += &output::format(is_json, &entry, || {
-                let (modified, bytes) = (when(&object.last_modified), size(object.size_bytes));
-                format!("{modified:19}  {bytes:>10}  {}\n", printable(&object.key))
+                let (modified, bytes) =
+                    (server_time(&object.last_modified), size(object.size_bytes));
+                format!("{modified:23}  {bytes:>10}  {}\n", printable(&object.key))
             })?;
         }
         is_empty &= text.is_empty();
@@ -241,8 +248,8 @@ async fn list_versions(
                 };
                 let latest = if version.is_latest { "latest" } else { "" };
                 let (id, key) = (printable(&version.version_id), printable(&version.key));
-                let modified = when(&version.last_modified);
-                format!("{modified:19}  {bytes:>10}  {id:32}  {latest:6}  {key}\n")
+                let modified = server_time(&version.last_modified);
+                format!("{modified:23}  {bytes:>10}  {id:32}  {latest:6}  {key}\n")
             })?;
         }
         is_empty &= text.is_empty();
@@ -292,9 +299,4 @@ pub(crate) async fn du(args: DuArgs) -> anyhow::Result<ExitCode> {
 /// Makes a presigned URL.
 pub(crate) async fn share(args: ShareArgs) -> anyhow::Result<ExitCode> {
     share::run(args).await
-}
-
-/// Turns the server's `2026-12-17T20:31:05.000Z` into `2026-12-17 20:31:05`.
-fn when(timestamp: &str) -> String {
-    timestamp.get(..19).unwrap_or(timestamp).replace('T', " ")
 }

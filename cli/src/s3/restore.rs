@@ -28,7 +28,6 @@ use mirror::listing::current_since;
 use s3_client::{Error, S3Client, VersionEntry, VersionPages, Versioning};
 use tokio::sync::OnceCell;
 
-use super::point_in_time;
 use super::restore_report::{KeyOutcome, RestoreFailure, RestoreReport};
 use super::selector::KeySelector;
 use super::snapshot::rollback;
@@ -36,6 +35,8 @@ use super::snapshot::saved::{self, SavedKey, SavedKeys};
 use crate::address::S3Address;
 use crate::connection::ConnectionArgs;
 use crate::output::{not_found, warn};
+use crate::point_in_time;
+use crate::s3::sort::KEY_SEARCH_MAX;
 use crate::show::{count, printable};
 use crate::snapshot_client::{SnapshotClient, SnapshotEntry, SnapshotListing};
 
@@ -116,20 +117,27 @@ struct VersionReader<'a> {
     selector: &'a KeySelector,
     pages: VersionPages<'a>,
     page: std::vec::IntoIter<VersionEntry>,
+    /// How many more versions of other keys may come before the selected ones.
+    others_left: usize,
 }
 
 impl<'a> VersionReader<'a> {
     fn new(client: &'a S3Client, selector: &'a KeySelector) -> Self {
         let pages = client.version_pages(&selector.bucket, &selector.key);
-        Self { selector, pages, page: Vec::new().into_iter() }
+        Self { selector, pages, page: Vec::new().into_iter(), others_left: KEY_SEARCH_MAX }
     }
 
     async fn next(&mut self) -> anyhow::Result<Option<VersionEntry>> {
         loop {
-            if let Some(version) = self.page.next() {
-                // A key is listed before longer ones that begin with it, so the first other key is
-                // the end.
-                return Ok(Some(version).filter(|version| self.selector.includes(&version.key)));
+            for version in &mut self.page {
+                if self.selector.includes(&version.key) {
+                    self.others_left = 0;
+                    return Ok(Some(version));
+                }
+                if self.others_left == 0 {
+                    return Ok(None);
+                }
+                self.others_left -= 1;
             }
             match self.pages.next().await? {
                 Some(page) => self.page = page.into_iter(),
@@ -157,10 +165,22 @@ impl RestorePoint {
         matches!(self, Self::At(time) if arrived > Some(time))
     }
 
+    /// Returns whether something happened by this point. Listings show whole seconds, so a time
+    /// without a fraction includes its second.
+    fn includes(self, moment: Timestamp) -> bool {
+        match self {
+            Self::Undelete => true,
+            Self::At(time) if time.subsec_nanosecond() == 0 => {
+                moment.as_second() <= time.as_second()
+            }
+            Self::At(time) | Self::ArrivedBy(time) => moment <= time,
+        }
+    }
+
     fn accepts(self, version: &VersionEntry) -> anyhow::Result<bool> {
         match self {
             Self::Undelete => Ok(!version.is_delete_marker),
-            Self::At(time) | Self::ArrivedBy(time) => {
+            Self::At(_) | Self::ArrivedBy(_) => {
                 let arrived =
                     version.arrived.as_deref().filter(|_| matches!(self, Self::ArrivedBy(_)));
                 let modified: Timestamp =
@@ -171,7 +191,7 @@ impl RestorePoint {
                             printable(&version.key)
                         )
                     })?;
-                Ok(modified <= time)
+                Ok(self.includes(modified))
             }
         }
     }
@@ -501,7 +521,7 @@ async fn run(args: UndeleteArgs, point: RestorePoint) -> anyhow::Result<ExitCode
     // For a time, only the last snapshot until then counts.
     if let RestorePoint::At(time) | RestorePoint::ArrivedBy(time) = point {
         report.at = Some(time.to_string());
-        snapshots.retain(|it| it.created.parse().is_ok_and(|created: Timestamp| created <= time));
+        snapshots.retain(|it| it.created.parse().is_ok_and(|created| point.includes(created)));
         snapshots = Vec::from_iter(snapshots.pop());
         if !is_versioned {
             let SnapshotEntry { name, created, .. } = snapshots.first().ok_or_else(|| {

@@ -7,6 +7,7 @@ use futures_util::stream::{self, BoxStream, LocalBoxStream, StreamExt, TryStream
 use s3_client::{ListRequest, ObjectEntry, S3Client};
 
 use super::copy::listed;
+use super::sort::KEY_SEARCH_MAX;
 use crate::address::S3Address;
 use crate::output::{not_found, usage, warn};
 use crate::show::quoted;
@@ -89,12 +90,12 @@ impl KeySelector {
     ) -> BoxStream<'a, anyhow::Result<ObjectEntry>> {
         let request = ListRequest {
             prefix: self.key.clone(),
-            max_keys: (!self.is_prefix).then_some(1),
             snapshot: snapshot.map(str::to_owned),
             ..ListRequest::default()
         };
         let objects = listed(client.list_pages(&self.bucket, request), self);
-        objects.try_take_while(|object| std::future::ready(Ok(self.includes(&object.key)))).boxed()
+        let searched = objects.take(if self.is_prefix { usize::MAX } else { KEY_SEARCH_MAX });
+        searched.try_filter(|object| std::future::ready(self.includes(&object.key))).boxed()
     }
 
     /// Returns the selected keys that differ between a snapshot and another one or the present.

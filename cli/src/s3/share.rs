@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use http::Method;
-use jiff::{Span, SpanRelativeTo};
+use node::config::Span;
 use s3_client::Endpoint;
 use serde_json::json;
 
@@ -90,11 +90,8 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
-    let span: Span = text.parse().map_err(|_| "expected a duration such as 30m, 12h or 7d")?;
-    let lifetime =
-        span.to_duration(SpanRelativeTo::days_are_24_hours()).map(|lifetime| lifetime.as_secs());
-    match lifetime.map(u64::try_from) {
-        Ok(Ok(seconds @ 1..=LIFETIME_S_MAX)) => Ok(Duration::from_secs(seconds)),
+    match text.parse::<Span>()?.0.as_secs() {
+        seconds @ 1..=LIFETIME_S_MAX => Ok(Duration::from_secs(seconds)),
         _ => Err("a link can work for 1 second to 7 days".to_owned()),
     }
 }

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use futures_util::stream::{Stream, StreamExt};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::transfer::{FileFingerprint, TransferOptions, Transfers};
+use super::file_state::FileState;
+use super::transfer::{TransferOptions, Transferred, Transfers};
 use crate::address::S3Address;
 use crate::connection::ConnectionArgs;
 use crate::output::{Exit, print, report};
@@ -25,21 +26,41 @@ const CONCURRENT_STEPS_MAX: usize = 8;
 /// A file or object to copy, and its target.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CopyStep {
-    Upload { file: PathBuf, to: S3Address },
-    Download { from: S3Address, file: PathBuf },
-    Within { from: S3Address, to: S3Address },
+    Upload {
+        file: PathBuf,
+        to: S3Address,
+    },
+    /// `folder` is the part of `file` that the user has named, unless that is all of it.
+    Download {
+        from: S3Address,
+        file: PathBuf,
+        folder: Option<PathBuf>,
+    },
+    Within {
+        from: S3Address,
+        to: S3Address,
+    },
 }
 
 impl CopyStep {
     /// Copies the file or object and returns the line that reports it.
     pub(super) async fn copy(&self, transfers: &Transfers) -> anyhow::Result<String> {
-        let copied = match self {
-            Self::Upload { file, to } => transfers.upload(file, to).await.map(drop),
-            Self::Download { from, file } => transfers.download(from, file, false).await.map(drop),
-            Self::Within { from, to } => transfers.copy(from, to).await,
-        };
-        copied.with_context(|| format!("copy {}", self.shown(" to ")))?;
+        self.transfer(transfers).await?;
         Ok(self.shown(" -> ") + "\n")
+    }
+
+    /// Copies the file or object.
+    pub(super) async fn transfer(&self, transfers: &Transfers) -> anyhow::Result<Transferred> {
+        let copied = match self {
+            Self::Upload { file, to } => transfers.upload(file, to).await,
+            Self::Download { from, file, folder } => {
+                transfers.download(from, file, folder.as_deref(), false).await
+            }
+            Self::Within { from, to } => {
+                transfers.copy(from, to).await.map(|()| Transferred { file: None, etag: None })
+            }
+        };
+        copied.with_context(|| format!("copy {}", self.shown(" to ")))
     }
 
     /// Renames the source, or else copies it and then deletes it if it has not changed since.
@@ -48,14 +69,15 @@ impl CopyStep {
         let moved = async {
             match self {
                 Self::Upload { file, to } => {
-                    let sent = transfers.upload(file, to).await?;
-                    if FileFingerprint::of(&file.metadata().context(LEFT)?) != sent {
-                        bail!("{LEFT}, because it has changed since");
-                    }
+                    let is_regular = file.metadata()?.is_file();
+                    ensure!(is_regular, "it is not a regular file, so use \"ferrozone cp\"");
+                    let sent = transfers.upload(file, to).await?.file;
+                    let now = FileState::of(&file.metadata().context(LEFT)?);
+                    ensure!(sent == Some(now), "{LEFT}, because it has changed since");
                     std::fs::remove_file(file).context(LEFT)
                 }
-                Self::Download { from, file } => {
-                    let etag = transfers.download(from, file, true).await?;
+                Self::Download { from, file, folder } => {
+                    let etag = transfers.download(from, file, folder.as_deref(), true).await?.etag;
                     transfers.delete(from, etag.as_deref()).await.context(LEFT)
                 }
                 Self::Within { from, to } => {
@@ -77,7 +99,7 @@ impl CopyStep {
         let both = |from: &dyn Display, to: &dyn Display| format!("{from}{between}{to}");
         match self {
             Self::Upload { file, to } => both(&shown(file), to),
-            Self::Download { from, file } => both(from, &shown(file)),
+            Self::Download { from, file, .. } => both(from, &shown(file)),
             Self::Within { from, to } => both(from, to),
         }
     }

@@ -1,20 +1,19 @@
 //! `ferrozone sync`: makes a folder or bucket like another one, by copying only what differs.
 //!
-//! Two files or objects are the same if their size is, and if their times show that neither has
-//! changed since the last copy. If the times leave doubt, the content is compared by a checksum, so
-//! a file is never skipped because its time is old, and never sent again because only its time is
-//! new. If the server has no checksum, the file is copied.
+//! A file is skipped only if it has the object's checksum, or an earlier run has proved that and
+//! neither has changed since (`proofs`). Sizes and times prove nothing. If the server has no
+//! checksum, the file is copied.
 //!
 //! Deletions come last, after a second comparison, and only if everything could be copied.
 //! Otherwise a file that was renamed could be gone in its old location before it has arrived in the
 //! new one.
 //!
-//! An interrupted run leaves no state except the parts of long files that it transferred. The next
-//! run continues them.
+//! An interrupted run leaves the parts of long files that it transferred. The next run continues
+//! them.
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use admin_api::ErrorResponse;
@@ -22,18 +21,18 @@ use anyhow::{Context, bail};
 use clap::Args;
 use futures_util::stream::{self, Stream, StreamExt};
 use glob::Pattern;
-use s3_client::ObjectEntry;
+use s3_client::{ContentCheck, EtagCheck, ObjectEntry};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::compare::{
-    FileOrObject, ItemPair, ItemPairs, Listing, ListingEntry, SyncItem, files, keys, stored_s,
-    times_agree,
-};
+use super::compare::{FileOrObject, ItemPair, ItemPairs, Listing, SyncItem, files, keys, stored_s};
+use super::exclude::Exclusions;
+use super::file_state::FileState;
+use super::proofs::Proofs;
 use super::steps::{self, CopyStep, run_concurrently, shown};
-use super::transfer::TransferOptions;
-use super::transfer::{Transfers, fetch, has_content, time_of};
+use super::transfer::{TransferOptions, Transferred, Transfers, fetch};
 use crate::address::{Address, S3Address, path_below};
+use crate::atomic_file::read_all;
 use crate::connection::ConnectionArgs;
 use crate::output::print;
 use crate::output::usage;
@@ -44,13 +43,12 @@ Examples:
   ferrozone sync photos s3://backup/photos               # copy what is new or has changed
   ferrozone sync s3://backup/photos photos               # and back
   ferrozone sync s3://photos s3://archive --delete --dry-run
-  ferrozone sync site s3://www --exclude '*.tmp' --exclude 'drafts/*'
+  ferrozone sync site s3://www --exclude '*.tmp' --exclude .git
 
-A file is copied if the target lacks it or has other content. Content is compared by size and \
-time, and by a checksum if
-the times leave doubt. Without a checksum the file is copied. Tags, metadata and older versions \
-are not compared, as they
-are by \"ferrozone mirror\". An interrupted run continues when the same command is given again.";
+A file is copied if the target lacks it or has other content. Content is compared by checksum, and
+files that were equal in an earlier run are read again only if they have changed. Tags, metadata and
+older versions are not compared, as they are by \"ferrozone mirror\". An interrupted run continues
+when the same command is given again.";
 
 const NO_S3: &str = "neither side is an S3 address (s3://BUCKET/FOLDER)";
 
@@ -69,10 +67,11 @@ pub(crate) struct SyncArgs {
     #[arg(long)]
     dry_run: bool,
     /// Exclude names that match a pattern, such as '*.tmp' or 'cache/*'. A * also matches slashes.
-    /// Can be repeated.
+    /// A plain name, or one that ends with a slash, also matches folders at any depth. Can be
+    /// repeated.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<Pattern>,
-    /// Compare all files of equal size by checksum, instead of relying on modification times.
+    /// Read all files of equal size, even if they have not changed since the last run.
     #[arg(long)]
     checksum: bool,
     #[command(flatten)]
@@ -105,6 +104,8 @@ struct Synchronizer<'a> {
     transfers: &'a Transfers,
     source: SyncLocation,
     target: SyncLocation,
+    exclusions: Exclusions,
+    proofs: Proofs,
     report: RefCell<SyncReport>,
 }
 
@@ -124,7 +125,17 @@ pub(super) async fn run(args: SyncArgs) -> anyhow::Result<ExitCode> {
 
     steps::run(&args.server, TransferOptions::resumable(), async |transfers| {
         let report = RefCell::new(SyncReport { dry_run: args.dry_run, ..SyncReport::default() });
-        Synchronizer { args: &args, transfers, source, target, report }.run().await
+        let proofs = match (&source, &target) {
+            (SyncLocation::Folder(folder), SyncLocation::Keys(keys))
+            | (SyncLocation::Keys(keys), SyncLocation::Folder(folder)) => {
+                Proofs::load(folder, keys, args.dry_run)
+            }
+            _ => Proofs::default(),
+        };
+        let exclusions = Exclusions::new(&args.exclude);
+        Synchronizer { args: &args, transfers, source, target, exclusions, proofs, report }
+            .run()
+            .await
     })
     .await
 }
@@ -151,6 +162,9 @@ impl Synchronizer<'_> {
         let mut refusal = None;
         if let Ok(failed) = copied {
             self.report.borrow_mut().failed = failed;
+            if failed == 0 {
+                self.proofs.complete();
+            }
             refusal = self.refusal();
             let is_surplus = self.report.borrow().only_in_target > 0;
             if self.args.delete && is_surplus && refusal.is_none() {
@@ -210,23 +224,16 @@ impl Synchronizer<'_> {
         let both_keys =
             matches!((&self.source, &self.target), (SyncLocation::Keys(_), SyncLocation::Keys(_)));
         let is_source = std::ptr::eq(location, &self.source);
-        let listing = match location {
+        Ok(match location {
             SyncLocation::Keys(location) => {
-                keys(&self.transfers.client, location, both_keys, is_source)
+                keys(&self.transfers.client, location, &self.exclusions, both_keys, is_source)
             }
             // A new folder is made with its first file.
             SyncLocation::Folder(folder) if !is_source && !folder.exists() => {
-                return Ok(stream::empty().boxed());
+                stream::empty().boxed()
             }
-            SyncLocation::Folder(folder) => files(folder)?,
-        };
-
-        let exclude = &self.args.exclude;
-        let is_excluded =
-            |listed: &ListingEntry| exclude.iter().any(|pattern| pattern.matches(listed.name()));
-        Ok(listing
-            .filter(move |listed| std::future::ready(!listed.as_ref().is_ok_and(is_excluded)))
-            .boxed())
+            SyncLocation::Folder(folder) => files(folder, &self.exclusions)?,
+        })
     }
 
     /// Compares the two locations again and returns what only the target has. Ends at the first
@@ -265,7 +272,14 @@ impl Synchronizer<'_> {
         if !is_same {
             line = match self.args.dry_run {
                 true => format!("would copy {}\n", step.shown(" to ")),
-                false => step.copy(self.transfers).await?,
+                false => {
+                    if let Transferred { file: Some(state), etag: Some(etag) } =
+                        step.transfer(self.transfers).await?
+                    {
+                        self.proofs.add(&source.name, state, &etag);
+                    }
+                    step.shown(" -> ") + "\n"
+                }
             };
         }
 
@@ -295,7 +309,7 @@ impl Synchronizer<'_> {
             (FileOrObject::Object(from, _), SyncLocation::Folder(folder)) => {
                 let file =
                     path_below(folder, &source.name).with_context(|| format!("fetch {from}"))?;
-                CopyStep::Download { from: from.clone(), file }
+                CopyStep::Download { from: from.clone(), file, folder: Some(folder.clone()) }
             }
             (FileOrObject::File(..), SyncLocation::Folder(_)) => bail!(NO_S3),
         })
@@ -303,12 +317,10 @@ impl Synchronizer<'_> {
 
     /// Returns whether a file or object has the content of another one of the same size.
     async fn is_same(&self, source: &SyncItem, target: &SyncItem) -> anyhow::Result<bool> {
-        let (path, file, address, object, is_upload) = match (&source.content, &target.content) {
-            (FileOrObject::File(path, file), FileOrObject::Object(address, object)) => {
-                (path, file, address, object, true)
-            }
-            (FileOrObject::Object(address, object), FileOrObject::File(path, file)) => {
-                (path, file, address, object, false)
+        let (path, file, address, object) = match (&source.content, &target.content) {
+            (FileOrObject::File(path, file), FileOrObject::Object(address, object))
+            | (FileOrObject::Object(address, object), FileOrObject::File(path, file)) => {
+                (path, file, address, object)
             }
             (FileOrObject::Object(from, source), FileOrObject::Object(to, target)) => {
                 return match is_same_by_listing(source, target) {
@@ -319,34 +331,30 @@ impl Synchronizer<'_> {
             (FileOrObject::File(..), FileOrObject::File(..)) => bail!(NO_S3),
         };
 
-        if !self.args.checksum && times_agree(file, object, is_upload) {
+        let name = &source.name;
+        if !self.args.checksum && self.proofs.confirm(name, FileState::of(file), &object.etag) {
             return Ok(true);
         }
 
-        // Compare the content with the object's stored checksum.
-        let check = match self.transfers.client.head_object(&address.bucket, &address.key).await {
-            Ok(head) => head.content_check(),
-            // Some users may store objects but not read them.
-            Err(error) if error.s3().is_some() => None,
-            Err(error) => return Err(error.into()),
-        };
-        // After the copy the times agree, so the next run has no doubt.
-        let Some(check) = check else { return Ok(false) };
-        let is_same = has_content(path, check).await?;
-
-        if is_same
-            && !is_upload
-            && !self.args.dry_run
-            && let Some(time) =
-                stored_s(object).and_then(|stored_s| time_of(stored_s, &object.etag))
-        {
-            // The next run then sees by the time that the file is the same. If it fails, that run
-            // compares again.
-            if let Ok(time) = time.try_into() {
-                let _ = File::open(path).and_then(|file| file.set_modified(time));
+        // The object may have been replaced since it was listed.
+        let (check, etag) =
+            match self.transfers.client.head_object(&address.bucket, &address.key).await {
+                Ok(head) => (head.content_check(), head.etag().unwrap_or_default().to_owned()),
+                // Some users may store objects but not read them.
+                Err(error) if error.s3().is_some() => (None, object.etag.clone()),
+                Err(error) => return Err(error.into()),
+            };
+        let equal = match (check, EtagCheck::of(&etag)) {
+            (Some(check), _) => {
+                compare(path, check, ContentCheck::update, ContentCheck::is_equal).await?
             }
-        }
-        Ok(is_same)
+            (None, Some(check)) => {
+                compare(path, check, EtagCheck::update, EtagCheck::is_equal).await?
+            }
+            (None, None) => None,
+        };
+        equal.iter().for_each(|state| self.proofs.add(name, *state, &etag));
+        Ok(equal.is_some())
     }
 
     /// Compares two objects by their stored checksums, or else by reading both.
@@ -418,6 +426,23 @@ impl SyncReport {
             ),
         }
     }
+}
+
+/// Passes a file to a check. Returns the state of the file if it has passed, and has not changed
+/// meanwhile.
+async fn compare<C: Send + 'static>(
+    path: &Path,
+    mut check: C,
+    update: fn(&mut C, &[u8]),
+    is_equal: fn(C) -> bool,
+) -> anyhow::Result<Option<FileState>> {
+    let file = File::open(path)?;
+    let state = FileState::settled(&file).await?;
+    let read = move || {
+        read_all(&file, |bytes| update(&mut check, bytes))?;
+        Ok((is_equal(check) && state.holds_for(&file)?).then_some(state))
+    };
+    tokio::task::spawn_blocking(read).await?
 }
 
 /// Returns whether an object needs no copy onto another one of the same size, or `None` if the

@@ -9,19 +9,20 @@
 //! * A fetched file appears completely or not at all.
 //! * Fetched files are durable when the command ends, or when the object is deleted. Syncing each
 //!   of many files would take longer than fetching them.
-//! * An upload succeeds only if the object is what the file was at one time.
+//! * An object is stored only if it is what the file was at one time, up to its end.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, Metadata};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::io::{Read, Seek, Write};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use http::header::{CONTENT_TYPE, IF_MATCH, LAST_MODIFIED, SERVER};
+use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, LAST_MODIFIED, SERVER};
 use http::{HeaderMap, HeaderValue};
 use indicatif::ProgressBar;
 use jiff::Timestamp;
@@ -34,8 +35,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 
 use super::attributes;
+use super::destination::{Destination, inherit};
+use super::file_state::FileState;
 use crate::address::S3Address;
-use crate::atomic_file::{AtomicFile, read_all, sync_name};
+use crate::atomic_file::{AtomicFile, sync_name};
 
 const MIB: u64 = 1 << 20;
 /// Size of a part in bytes. Files up to this length are sent in one request.
@@ -56,22 +59,11 @@ const RESUMPTIONS_MAX: u32 = 5;
 const CHANGES_MAX: u32 = 3;
 const CHANGED: &str = "the file changed while it was sent";
 
-/// A state of a file. Each write to the file makes another one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct FileFingerprint {
-    length: u64,
-    file: (u64, u64),
-    modified: (i64, i64),
-}
-
-impl FileFingerprint {
-    pub(super) fn of(found: &Metadata) -> Self {
-        Self {
-            length: found.len(),
-            file: (found.dev(), found.ino()),
-            modified: (found.mtime(), found.mtime_nsec()),
-        }
-    }
+/// A file and an object that a transfer has made equal.
+pub(super) struct Transferred {
+    /// `None` for a pipe or a device.
+    pub(super) file: Option<FileState>,
+    pub(super) etag: Option<String>,
 }
 
 /// What applies to all transfers of a command.
@@ -83,6 +75,8 @@ pub(super) struct TransferOptions {
     pub(super) revision: Revision,
     /// Headers that set metadata of the new objects.
     pub(super) attributes: HeaderMap,
+    /// Whether an object that is copied onto itself gets the bucket's default encryption.
+    pub(super) is_encrypting: bool,
 }
 
 impl TransferOptions {
@@ -122,45 +116,54 @@ impl Transfers {
         }
     }
 
-    /// Stores a file as an object. Returns which state of the file it stored.
+    /// Stores a file, or all that a pipe or device yields, as an object.
     ///
-    /// A file that changes meanwhile is sent again if it is short. If it is long, nothing is
-    /// stored.
-    pub(super) async fn upload(
-        &self,
-        file: &Path,
-        to: &S3Address,
-    ) -> anyhow::Result<FileFingerprint> {
-        let opened = Arc::new(File::open(file)?);
-        let mut stat = FileFingerprint::of(&opened.metadata()?);
-        self.bar.inc_length(stat.length);
+    /// A file that changes meanwhile is read again if it is short. If it is long, nothing is stored.
+    pub(super) async fn upload(&self, file: &Path, to: &S3Address) -> anyhow::Result<Transferred> {
+        // Opening a pipe waits for its writer.
+        let opened = tokio::fs::File::open(file).await?;
+        let found = opened.metadata().await?;
+        if !found.is_file() {
+            return self.upload_stream(opened, to).await;
+        }
+        let opened = Arc::new(opened.into_std().await);
+        self.bar.inc_length(found.len());
 
         for _ in 0..CHANGES_MAX {
-            if stat.length > PART_BYTES {
-                self.upload_parts(&opened, stat, to).await?;
-                return Ok(stat);
+            let state = FileState::settled(&opened).await?;
+            if state.length > PART_BYTES {
+                let etag = self.upload_parts(&opened, state, to).await?;
+                return Ok(Transferred { file: Some(state), etag: Some(etag) });
             }
 
-            let _permit = self.reserve_memory(stat.length).await;
-            let payload = Payload::from(read_part(&opened, 0, stat.length).await?);
-            self.put(to, payload).await?;
+            let permit = self.reserve_memory(state.length).await;
+            let bytes = read_short(&opened, state.length).await?;
+            if !state.holds_for(&opened)? {
+                continue;
+            }
+            // The files of /proc and of some FUSE file systems do not know their length.
+            if bytes.len() as u64 > PART_BYTES {
+                drop(permit);
+                let rest = tokio::fs::File::from_std(opened.try_clone()?);
+                return self.upload_stream(AsyncReadExt::chain(&bytes[..], rest), to).await;
+            }
 
-            let sent = std::mem::replace(&mut stat, FileFingerprint::of(&opened.metadata()?));
-            if sent == stat {
-                self.bar.inc(sent.length);
-                return Ok(sent);
+            let etag = self.put(to, Payload::from(bytes)).await?;
+            if state.holds_for(&opened)? {
+                self.bar.inc(state.length);
+                return Ok(Transferred { file: Some(state), etag });
             }
         }
         bail!("{CHANGED}, so the object may not be what the file is now")
     }
 
-    /// Stores a long file as an object.
+    /// Stores a long file as an object, and returns its ETag.
     async fn upload_parts(
         &self,
         opened: &Arc<File>,
-        stat: FileFingerprint,
+        stat: FileState,
         to: &S3Address,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<String> {
         let length = stat.length;
         let part_bytes = part_bytes(length);
         let (id, stored) = match self.find_unfinished(opened, length, to).await? {
@@ -185,7 +188,7 @@ impl Transfers {
         });
         let parts = parts.buffered(CONCURRENT_PARTS_MAX).try_collect::<Vec<_>>().await?;
 
-        if FileFingerprint::of(&opened.metadata()?) != stat {
+        if !stat.holds_for(opened)? || opened.read_at(&mut [0], length)? > 0 {
             // No later run could continue it.
             self.client.abort_multipart_upload(&to.bucket, &to.key, &id).await?;
             self.unfinished.lock().retain(|(_, other)| *other != id);
@@ -246,10 +249,10 @@ impl Transfers {
         &self,
         mut source: impl AsyncRead + Unpin,
         to: &S3Address,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Transferred> {
         let mut next = read_up_to(&mut source, PART_BYTES).await?;
         if (next.len() as u64) < PART_BYTES {
-            return self.put(to, Payload::from(next)).await;
+            return Ok(Transferred { file: None, etag: self.put(to, Payload::from(next)).await? });
         }
 
         let id = self.begin(to).await?;
@@ -257,7 +260,7 @@ impl Transfers {
         while !next.is_empty() {
             let number = parts.len() as u64 + 1;
             if number > PARTS_MAX {
-                bail!("standard input is longer than {PARTS_MAX} parts can hold");
+                bail!("the input is longer than {PARTS_MAX} parts can hold");
             }
 
             self.bar.inc_length(next.len() as u64);
@@ -268,21 +271,43 @@ impl Transfers {
             next = following?;
         }
 
-        self.complete(to, &id, &parts).await
+        Ok(Transferred { file: None, etag: Some(self.complete(to, &id, &parts).await?) })
     }
 
-    /// Stores an object as a file. An existing file is replaced. Returns the object's entity tag.
+    /// Writes an object to a file, a pipe or a device. `folder` is the part of the path that the
+    /// user has named, unless that is all of it.
     ///
     /// With `is_moved` the file is durable when this returns, so that the object can be deleted.
     pub(super) async fn download(
         &self,
         from: &S3Address,
         file: &Path,
+        folder: Option<&Path>,
         is_moved: bool,
-    ) -> anyhow::Result<Option<String>> {
-        if file.is_dir() {
-            bail!("there is a folder of this name");
+    ) -> anyhow::Result<Transferred> {
+        if let Destination::File(file, replaced) = Destination::of(file, folder)? {
+            return self.download_file(from, &file, replaced, is_moved).await;
         }
+
+        ensure!(!is_moved, "a pipe or device keeps no copy, so use \"ferrozone cp\"");
+        let is_regular = file.is_file();
+        let out = tokio::fs::File::options().write(true).append(is_regular).open(file).await?;
+        let mut out = out.into_std().await;
+        fetch(&self.client, from, &self.options.revision, |bytes| Ok(out.write_all(bytes)?))
+            .await?;
+        if out.metadata()?.file_type().is_block_device() {
+            tokio::task::spawn_blocking(move || out.sync_all()).await??;
+        }
+        Ok(Transferred { file: None, etag: None })
+    }
+
+    async fn download_file(
+        &self,
+        from: &S3Address,
+        file: &Path,
+        replaced: Option<Metadata>,
+        is_moved: bool,
+    ) -> anyhow::Result<Transferred> {
         if let Some(folder) = file.parent() {
             std::fs::create_dir_all(folder)
                 .with_context(|| format!("make folder {}", folder.display()))?;
@@ -296,14 +321,15 @@ impl Transfers {
         let modified = modified.and_then(|time| jiff::fmt::rfc2822::parse(time).ok());
         let mut check = object.head.content_check();
 
-        // The usual mode of a new file, which the umask then restricts.
+        // A new file has the usual mode, which the umask then restricts.
+        let mode = if replaced.is_some() { 0o600 } else { 0o666 };
         let mut out = match (&etag, &check) {
             // Without a check, nobody would notice if the old and the new bytes did not fit
             // together.
             (Some(etag), Some(_)) if self.options.is_resumable => {
-                AtomicFile::resume(file, 0o666, etag)?
+                AtomicFile::resume(file, mode, etag)?
             }
-            _ => AtomicFile::begin_replacing(file, 0o666)?,
+            _ => AtomicFile::begin_replacing(file, mode)?,
         };
 
         // Include the bytes that an earlier run left in the checksum.
@@ -327,27 +353,27 @@ impl Transfers {
             out.write(bytes)
         })
         .await?;
-        if let Err(error) = verify(check) {
+        let inherited = |()| replaced.iter().try_for_each(|old| inherit(out.as_file(), old));
+        if let Err(error) = verify(check).and_then(inherited) {
             out.discard();
             return Err(error);
         }
 
-        if let Some(time) =
-            modified.and_then(|time| time_of(time.timestamp().as_second(), etag.as_deref()?))
-        {
-            out.set_modified(time.try_into()?)?;
+        if let Some(time) = modified {
+            out.set_modified(time.timestamp().try_into()?)?;
         }
         if is_moved {
             out = tokio::task::spawn_blocking(|| out.as_file().sync_all().map(|()| out)).await??;
         }
         let named = self.rename_unless_taken(out, file)?;
+        let state = FileState::of(&named.metadata()?);
         if is_moved {
             let file = file.to_owned();
             tokio::task::spawn_blocking(move || sync_name(&file)).await??;
         } else {
             self.unsynced.lock().entry(named.metadata()?.dev()).or_insert(named);
         }
-        Ok(etag)
+        Ok(Transferred { file: Some(state), etag })
     }
 
     /// Gives a fetched file its name, unless that would replace another one of this run. Two keys can
@@ -384,11 +410,16 @@ impl Transfers {
         if !attributes.is_empty() || from == to {
             let head = self.client.head_version(&from.bucket, &source).await?.headers;
             headers = attributes::for_copy(&head, attributes, from == to);
+            if self.options.is_encrypting {
+                attributes::ENCRYPTION.iter().for_each(|name| drop(headers.remove(name)));
+            }
 
             // A change of metadata must not change who can read or delete the object.
             if from == to && *revision == Revision::Current {
                 let now = Timestamp::from_millisecond(wire::clock::now_ms() as i64)?;
                 headers.extend(attributes::locks_of(&head, now));
+                // Nor may it undo a write that arrives during the copy.
+                headers.extend(head.get(ETAG).map(|etag| (IF_MATCH, etag.clone())));
                 acl = self.shared_acl(from, &source).await?;
             }
         }
@@ -516,9 +547,10 @@ impl Transfers {
         self.memory.acquire_many(mib).await.ok()
     }
 
-    async fn put(&self, to: &S3Address, payload: Payload) -> anyhow::Result<()> {
-        self.client.put_object_with(&to.bucket, &to.key, payload, self.headers_of(to)).await?;
-        Ok(())
+    /// Returns the ETag.
+    async fn put(&self, to: &S3Address, payload: Payload) -> anyhow::Result<Option<String>> {
+        let stored = self.client.put_object_with(&to.bucket, &to.key, payload, self.headers_of(to));
+        Ok(stored.await?.etag().map(str::to_owned))
     }
 
     async fn begin(&self, to: &S3Address) -> anyhow::Result<String> {
@@ -548,10 +580,10 @@ impl Transfers {
         to: &S3Address,
         id: &str,
         parts: &[UploadedPart],
-    ) -> anyhow::Result<()> {
-        self.client.complete_multipart_upload(&to.bucket, &to.key, id, parts).await?;
+    ) -> anyhow::Result<String> {
+        let etag = self.client.complete_multipart_upload(&to.bucket, &to.key, id, parts).await?;
         self.unfinished.lock().retain(|(_, other)| other != id);
-        Ok(())
+        Ok(etag)
     }
 
     /// Returns the headers of a new object. Browsers show a page or picture only if its type is known.
@@ -646,24 +678,6 @@ fn verify(check: Option<ContentCheck>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the time that a fetched file gets: when the object was written, in whole seconds. The
-/// rest of the second stands for the content, because an object can change twice in a second.
-pub(super) fn time_of(stored_s: i64, etag: &str) -> Option<Timestamp> {
-    // 7 hexadecimal digits are less than 1,000,000,000 ns.
-    let digits = etag.trim_matches('"').get(..7)?;
-    Timestamp::new(stored_s, i32::from_str_radix(digits, 16).ok()?).ok()
-}
-
-/// Returns whether a file has the content of an object.
-pub(super) async fn has_content(file: &Path, mut check: ContentCheck) -> anyhow::Result<bool> {
-    let file = File::open(file)?;
-    let compare = move || {
-        read_all(&file, |bytes| check.update(bytes))?;
-        Ok::<_, std::io::Error>(check.is_equal())
-    };
-    Ok(tokio::task::spawn_blocking(compare).await??)
-}
-
 /// Returns the length of a file's parts, so that the file fits the number of parts that S3 allows.
 fn part_bytes(length: u64) -> u64 {
     length.div_ceil(PARTS_MAX).next_multiple_of(MIB).max(PART_BYTES)
@@ -679,9 +693,21 @@ async fn read_part(file: &Arc<File>, offset: u64, length: u64) -> anyhow::Result
     tokio::task::spawn_blocking(read).await?.context("read the file, which may have been truncated")
 }
 
+/// Reads a file from its start to its end, or to one byte more than a part has.
+async fn read_short(file: &Arc<File>, expected_bytes: u64) -> anyhow::Result<Bytes> {
+    let file = file.clone();
+    let read = move || {
+        let (mut file, mut bytes) = (&*file, Vec::with_capacity(expected_bytes as usize));
+        file.rewind()?;
+        Read::take(file, PART_BYTES + 1).read_to_end(&mut bytes)?;
+        Ok::<_, std::io::Error>(Bytes::from(bytes))
+    };
+    tokio::task::spawn_blocking(read).await?.context("read the file")
+}
+
 async fn read_up_to(source: &mut (impl AsyncRead + Unpin), length: u64) -> anyhow::Result<Bytes> {
     let mut bytes = Vec::new();
-    source.take(length).read_to_end(&mut bytes).await.context("read standard input")?;
+    source.take(length).read_to_end(&mut bytes).await.context("read the input")?;
     Ok(Bytes::from(bytes))
 }
 

@@ -106,8 +106,10 @@ pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
 
         for change in &page.changes {
             let line = || {
-                let (time, bytes) =
-                    (super::when(&change.time), change.size_bytes.map(size).unwrap_or_default());
+                let (time, bytes) = (
+                    crate::show::server_time(&change.time),
+                    change.size_bytes.map(size).unwrap_or_default(),
+                );
                 format!(
                     "{time}  {:39}  {bytes:>10}  {}\n",
                     printable(&change.event),
@@ -135,7 +137,7 @@ pub(crate) async fn watch(args: WatchArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn read_cursor(file: &Path) -> anyhow::Result<Option<String>> {
-    match std::fs::read_to_string(file) {
+    match platform::user_file::read(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         text => {
             Ok(Some(text.with_context(|| format!("read {}", file.display()))?.trim().to_owned()))

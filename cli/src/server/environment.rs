@@ -184,7 +184,7 @@ impl Environment {
         provision: Option<&Path>,
     ) -> anyhow::Result<()> {
         let of_flags = server.get_arguments().filter_map(|flag| flag.get_env()?.to_str());
-        let text = provision.map(std::fs::read_to_string).transpose()?.unwrap_or_default();
+        let text = provision.map(crate::input::read_file).transpose()?.unwrap_or_default();
         let is_quoted =
             |name: &&str| ['"', '\''].iter().any(|it| text.contains(&format!("{it}{name}{it}")));
         let of_file = self.variables.iter().map(|(name, _)| name.as_str()).filter(is_quoted);

@@ -69,7 +69,7 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin where s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\netag"),
         ("volume list", "VOLUME OWNER BUCKETS QUOTA USED QUOTA CREATED\ns3v"),
         ("bucket list --volume /s3v", "BUCKET ACCOUNT OBJECTS USED QUOTA NOTE\nphotos"),
-        ("ls -r s3://photos", "# # # MiB a/b\n"),
+        ("ls -r s3://photos", "# # UTC # MiB a/b\n"),
         ("stat s3://photos/a/b", "object s3://photos/a/b\nsize # MiB\n"),
     ] {
         let text = server.run(line).good();

@@ -11,7 +11,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::ACL;
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::bucket::config;
+use crate::bucket::config::{self, conditions};
 use crate::protocol::object::acl;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::XML_BYTES_MAX;
@@ -25,7 +25,8 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
     let bucket = context.fresh_bucket().await?;
     let acl = bucket.rules.acl.as_ref().filter(|_| bucket.rules.has_acls());
     let users = context.gateway.users_of(acl).await?;
-    Ok(acl::to_response(&bucket.info.owner, acl, &users))
+    let state = conditions::access_state(&bucket, &ACL);
+    Ok(conditions::with_etag(acl::to_response(&bucket.info.owner, acl, &users), state.as_deref()))
 }
 
 pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {

@@ -39,7 +39,8 @@ impl CertificatePin {
         #[expect(deprecated, reason = "the successor, AWS-LC, is a large C library to build")]
         let provider = Arc::new(crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
-        if let Some(Ok(certificates)) = others.map(CertificateDer::pem_file_iter) {
+        if let Some(Ok(pem)) = others.map(platform::user_file::read) {
+            let certificates = CertificateDer::pem_slice_iter(pem.as_bytes());
             roots.add_parsable_certificates(certificates.map_while(Result::ok));
         }
         let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());

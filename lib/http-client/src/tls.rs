@@ -96,7 +96,8 @@ impl TrustStore {
         authority: &Path,
         server_name: Option<String>,
     ) -> Result<Arc<Self>, TrustStoreError> {
-        let read = CertificateDer::pem_file_iter(authority).and_then(Iterator::collect);
+        let text = platform::user_file::read(authority).map_err(pem::Error::Io);
+        let read = text.and_then(|text| CertificateDer::pem_slice_iter(text.as_bytes()).collect());
         Self::new(read, authority.to_owned(), server_name)
     }
 

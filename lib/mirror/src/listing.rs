@@ -1,7 +1,7 @@
 //! Lists the versions of keys, and matches the keys of two locations.
 
-use anyhow::bail;
-use futures_util::stream::{BoxStream, Fuse, StreamExt, TryStreamExt};
+use anyhow::ensure;
+use futures_util::stream::{self, BoxStream, Fuse, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use s3_client::{ListPages, ListRequest, S3Client, VersionEntry, VersionPages};
 
@@ -37,15 +37,6 @@ pub fn id_of(version: &VersionEntry) -> &str {
     if version.version_id.is_empty() { "null" } else { &version.version_id }
 }
 
-/// The keys below a location with their versions, in the order of keys.
-pub(crate) struct HistoryReader<'a> {
-    location: Location<'a>,
-    pages: ListingPages<'a>,
-    page: std::vec::IntoIter<VersionEntry>,
-    /// The key whose versions are being read.
-    open: Option<KeyHistory>,
-}
-
 enum ListingPages<'a> {
     Versions(VersionPages<'a>),
     Objects(ListPages<'a>),
@@ -71,51 +62,52 @@ impl ListingPages<'_> {
     }
 }
 
-impl<'a> HistoryReader<'a> {
-    /// Lists a location. `lists_versions` tells whether the server can list versions.
-    pub(crate) fn of(client: &'a S3Client, location: Location<'a>, lists_versions: bool) -> Self {
-        let pages = match lists_versions {
-            true => ListingPages::Versions(client.version_pages(location.bucket, location.key)),
-            false => {
-                let request =
-                    ListRequest { prefix: location.key.to_owned(), ..ListRequest::default() };
-                ListingPages::Objects(client.list_pages(location.bucket, request))
+/// The versions of a listing, as its server has sent them.
+pub type Versions<'a> = BoxStream<'a, anyhow::Result<VersionEntry>>;
+
+/// Lists a location. `lists_versions` tells whether the server can list versions.
+pub fn versions<'a>(
+    client: &'a S3Client,
+    location: Location<'a>,
+    lists_versions: bool,
+) -> Versions<'a> {
+    let pages = match lists_versions {
+        true => ListingPages::Versions(client.version_pages(location.bucket, location.key)),
+        false => {
+            let request = ListRequest { prefix: location.key.to_owned(), ..ListRequest::default() };
+            ListingPages::Objects(client.list_pages(location.bucket, request))
+        }
+    };
+    let next = |mut pages: ListingPages<'a>| async move {
+        let page = pages.next().await?;
+        anyhow::Ok(page.map(|page| (stream::iter(page).map(Ok), pages)))
+    };
+    stream::try_unfold(pages, next).try_flatten().boxed()
+}
+
+/// Groups the versions below a location by their keys. Fails if those are out of order.
+pub fn histories<'a>(versions: Versions<'a>, location: Location<'a>) -> Histories<'a> {
+    // The state has the first version of the next key, if that was read.
+    let next = move |(mut versions, first): (Fuse<Versions<'a>>, Option<VersionEntry>)| async move {
+        let mut own = Vec::from_iter(first);
+        let following = loop {
+            match versions.try_next().await? {
+                Some(version) if own.first().is_none_or(|it| it.key == version.key) => {
+                    own.push(version)
+                }
+                following => break following,
             }
         };
-        Self { location, pages, page: Vec::new().into_iter(), open: None }
-    }
+        let Some(VersionEntry { key, .. }) = own.first() else { return Ok(None) };
 
-    /// Returns the next key, or `None` after the last one.
-    pub(crate) async fn next(&mut self) -> anyhow::Result<Option<KeyHistory>> {
-        loop {
-            let Some(version) = self.page.next() else {
-                match self.pages.next().await? {
-                    Some(page) => self.page = page.into_iter(),
-                    None => return Ok(self.open.take().map(KeyHistory::in_order)),
-                }
-                continue;
-            };
-
-            let name = version.key.get(self.location.key.len()..).unwrap_or_default();
-            match &mut self.open {
-                Some(open) if open.name == name => open.versions.push(version),
-                Some(open) if open.name.as_str() > name => {
-                    let Location { bucket, key } = self.location;
-                    bail!("the server lists s3://{bucket}/{key} out of order")
-                }
-                _ => {
-                    let next = KeyHistory {
-                        name: name.to_owned(),
-                        versions: vec![version],
-                        unreadable: None,
-                    };
-                    if let Some(complete) = self.open.replace(next) {
-                        return Ok(Some(complete.in_order()));
-                    }
-                }
-            }
-        }
-    }
+        let Location { bucket, key: prefix } = location;
+        let is_ordered = following.as_ref().is_none_or(|it| it.key > *key);
+        ensure!(is_ordered, "the server lists s3://{bucket}/{prefix} out of order");
+        let name = key.get(prefix.len()..).unwrap_or_default().to_owned();
+        let history = KeyHistory { name, versions: own, unreadable: None };
+        Ok(Some((history.in_order(), (versions, following))))
+    };
+    stream::try_unfold((versions.fuse(), None), next).boxed()
 }
 
 impl KeyHistory {

@@ -55,7 +55,7 @@ impl SourceBucket {
     }
 
     /// Returns whether this metadata stands for one of its keys.
-    fn has_location(&self, key: &str, location: &str) -> bool {
+    pub fn has_location(&self, key: &str, location: &str) -> bool {
         let own = digest(&format!("{}/{key}", self.name));
         // The legacy format names only the key.
         let Some(fields) = location.strip_prefix(MIRROR_PREFIX) else { return location == own };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use http::HeaderMap;
 use quick_xml::escape::escape;
-use s3_client::{Element, Error, S3Client, VersionEntry};
+use s3_client::{Element, Error, S3Client, SettingChange, VersionEntry};
 use wire::om::encryption_key_name;
 
 use crate::source::Source;
@@ -102,6 +102,21 @@ impl<S: Source + ?Sized> RemoteBucket<'_, S> {
 }
 
 impl RemoteBucket<'_> {
+    /// Enables Object Lock without a default retention, unless the bucket has it.
+    pub async fn enable_object_lock(&self) -> anyhow::Result<()> {
+        const NAME: &str = "object-lock";
+        const ENABLED: &str = "<ObjectLockConfiguration>\
+            <ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+        let decide = async |current: Option<String>| {
+            let root = current.and_then(|text| Element::parse(&text)).unwrap_or_default();
+            anyhow::Ok(match root.find(&["ObjectLockEnabled"]) {
+                Some(_) => SettingChange::Keep,
+                None => SettingChange::put(NAME, ENABLED.to_owned()),
+            })
+        };
+        self.client.update_setting(self.name, NAME, decide).await
+    }
+
     /// Replaces the tags of a version.
     pub async fn put_tags(
         &self,

@@ -15,7 +15,7 @@ use http::{HeaderMap, StatusCode};
 use s3_client::{Error, S3Client, VersionEntry};
 
 use crate::Location;
-use crate::listing::{Histories, HistoryReader};
+use crate::listing::{self, Histories};
 
 /// The content of a version, or of one of its parts.
 pub struct SourceObject {
@@ -121,11 +121,7 @@ impl Source for S3Client {
     }
 
     fn histories<'a>(&'a self, location: Location<'a>, lists_versions: bool) -> Histories<'a> {
-        let reader = HistoryReader::of(self, location, lists_versions);
-        let next = |mut reader: HistoryReader<'a>| async move {
-            Ok(reader.next().await?.map(|history| (history, reader)))
-        };
-        stream::try_unfold(reader, next).boxed()
+        listing::histories(listing::versions(self, location, lists_versions), location)
     }
 
     fn has_version<'a>(

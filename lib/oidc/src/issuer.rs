@@ -193,8 +193,9 @@ pub(crate) fn canonical(url: &str) -> &str {
 /// Reads a file with a JSON Web Key Set.
 pub(crate) fn read_keys(file: &Path) -> Result<KeySet, String> {
     let shown = file.display();
-    let document = std::fs::read(file).map_err(|error| format!("cannot read {shown}: {error}"))?;
-    let keys = KeySet::parse(&document).filter(|keys| !keys.is_empty());
+    let document =
+        platform::user_file::read(file).map_err(|error| format!("cannot read {shown}: {error}"))?;
+    let keys = KeySet::parse(document.as_bytes()).filter(|keys| !keys.is_empty());
     keys.ok_or_else(|| {
         format!("{shown} is not a JSON Web Key Set with a public key for signatures")
     })

@@ -9,8 +9,6 @@
 //! nonce and the PKCE verifier are all HMACs of that value under a secret of this process. So a
 //! stolen authorization code is useless in any other browser.
 
-#![expect(clippy::disallowed_methods, reason = "issuers are not simulated")]
-
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,6 +20,7 @@ use bytes::Bytes;
 use form_urlencoded::{Serializer, byte_serialize};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{Request, StatusCode};
+use platform::user_file;
 use ring::{digest, hmac};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -186,11 +185,14 @@ impl RelyingParty {
             Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
 
         if let Some(file) = secret_file {
-            let secret = tokio::fs::read_to_string(file).await.map_err(|error| {
+            let path = file.clone();
+            let secret =
+                platform::task::spawn_blocking(move || user_file::read_secret(&path)).await;
+            let secret = secret.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
                 tracing::warn!(file = %file.display(), %error, "could not read the client secret");
                 Error::Unavailable("The server cannot read its client secret.".to_owned())
             })?;
-            let pair = [client_id, secret.trim()]
+            let pair = [client_id, &secret]
                 .map(|text| byte_serialize(text.as_bytes()).collect::<String>());
             let credentials = BASE64_STANDARD.encode(pair.join(":"));
             request = request.header(AUTHORIZATION, format!("Basic {credentials}"));

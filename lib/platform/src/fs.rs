@@ -5,7 +5,7 @@
 mod mounts;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,15 +49,6 @@ pub fn mount_point(path: &Path) -> io::Result<PathBuf> {
     let device = files.metadata(&real)?.device;
     let is_on_device = |dir: &&Path| files.metadata(dir).is_ok_and(|found| found.device == device);
     Ok(real.ancestors().take_while(is_on_device).last().unwrap_or(&real).to_owned())
-}
-
-/// Returns the text of a file.
-///
-/// # Errors
-/// If it cannot be read or is not UTF-8.
-pub fn read_to_string(file: &Path) -> io::Result<String> {
-    let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-    String::from_utf8(current().read(file)?).map_err(invalid)
 }
 
 /// Opens a directory whose files are needed even if its file system has become read-only.
@@ -115,6 +106,12 @@ impl FileSystem for System {
 
     fn read(&self, file: &Path) -> io::Result<Vec<u8>> {
         fs::read(file)
+    }
+
+    fn read_at_most(&self, file: &Path, count: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(file)?.take(count).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     fn create(&self, file: &Path) -> io::Result<Arc<dyn BlockFile>> {

@@ -52,6 +52,13 @@ pub trait FileSystem: Send + Sync {
     /// Returns all bytes of a file.
     fn read(&self, file: &Path) -> io::Result<Vec<u8>>;
 
+    /// Returns the first `count` bytes of a file, which may be a pipe.
+    fn read_at_most(&self, file: &Path, count: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = self.read(file)?;
+        bytes.truncate(usize::try_from(count).unwrap_or(usize::MAX));
+        Ok(bytes)
+    }
+
     /// Creates a file, or truncates the one with this name.
     fn create(&self, file: &Path) -> io::Result<Arc<dyn BlockFile>>;
 

@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | `machine`, `hardware` | the real or simulated machine on which a task runs, and what it offers |
 //! | `fs`, `net` | the paths, ports and connections of that machine |
+//! | `user_file` | decodes the text files that users write |
 //! | `disk` | traits for a daemon's directory and files, and their real implementation |
 //! | `reserve` | disk space that is set aside for deletions on a full disk |
 //! | `system`, `systemd` | the calls that differ between operating systems; the service manager |
@@ -60,5 +61,6 @@ pub mod systemd;
 pub mod task;
 pub mod timer_grid;
 pub mod usage;
+pub mod user_file;
 pub mod watch;
 pub mod worker;

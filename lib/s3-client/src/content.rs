@@ -1,11 +1,12 @@
 //! Checks content against the checksum that the server has stored for an object.
 //!
-//! Only CRCs are used. They cover the whole object even if it was sent in parts, and cost little.
+//! CRCs are preferred. They cover the whole object even if it was sent in parts, and cost little.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use crc::Digest;
 use http::HeaderMap;
+use md5::{Digest as _, Md5};
 use wire::object::checksum::ChecksumAlgorithm;
 
 /// Takes bytes in order, and then says whether they are the content of an object.
@@ -45,6 +46,31 @@ impl ContentCheck {
     /// Returns whether the bytes taken are the object's.
     pub fn is_equal(self) -> bool {
         self.digest.finalize() == self.stored
+    }
+}
+
+/// Takes bytes in order, and then says whether an ETag is their MD5. If it is not, the content may
+/// still be equal, because some kinds of encryption give an object another ETag.
+pub struct EtagCheck {
+    digest: Md5,
+    stored: Vec<u8>,
+}
+
+impl EtagCheck {
+    /// Returns the check for an ETag, or `None` if that cannot be an MD5.
+    pub fn of(etag: &str) -> Option<Self> {
+        let stored = hex::decode(etag.trim_matches('"')).ok().filter(|it| it.len() == 16)?;
+        Some(Self { digest: Md5::new(), stored })
+    }
+
+    /// Takes the next bytes.
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.digest.update(bytes);
+    }
+
+    /// Returns whether the bytes taken have this MD5.
+    pub fn is_equal(self) -> bool {
+        self.digest.finalize()[..] == self.stored
     }
 }
 

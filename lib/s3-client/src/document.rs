@@ -104,21 +104,6 @@ impl S3Client {
         self.call(call.query(&query).payload(document.into_bytes().into())).await.map(drop)
     }
 
-    /// Writes a setting of a bucket, such as `cors`. A policy allows no more than it would on AWS,
-    /// also in the drop-in mode for MinIO.
-    pub async fn put_setting(
-        &self,
-        bucket: &str,
-        name: &str,
-        document: String,
-    ) -> Result<(), Error> {
-        let mut call = S3Call::bucket(Method::PUT, bucket)?;
-        if name == "policy" {
-            call.headers.insert(wire::om::AWS_RULES_HEADER, http::HeaderValue::from_static("true"));
-        }
-        self.call(call.query(&[(name, "")]).payload(document.into_bytes().into())).await.map(drop)
-    }
-
     /// Returns MinIO's JSON document about the quota of a bucket. S3 has no quotas.
     pub async fn get_minio_quota(&self, bucket: &str) -> Result<String, Error> {
         let call = S3Call::object(Method::GET, "minio", "admin/v3/get-bucket-quota")?;
@@ -137,11 +122,6 @@ impl S3Client {
         let mut query = vec![("changes", ""), ("prefix", prefix)];
         query.extend(cursor.map(|cursor| ("cursor", cursor)));
         self.call(S3Call::bucket(Method::GET, bucket)?.query(&query)).await
-    }
-
-    /// Deletes a document about a bucket. `name` says which one, such as `cors`.
-    pub async fn delete_document(&self, bucket: &str, name: &str) -> Result<(), Error> {
-        self.call(S3Call::bucket(Method::DELETE, bucket)?.query(&[(name, "")])).await.map(drop)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Lists a bucket with ListObjectsV2, one page or all pages in turn.
 
 use http::{HeaderMap, Method};
+use serde::{Deserialize, Serialize};
 
 use crate::client::{S3Call, S3Client};
 use crate::encode;
@@ -25,7 +26,7 @@ pub struct ListRequest {
 }
 
 /// One listed object.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectEntry {
     /// Its key.
     pub key: String,

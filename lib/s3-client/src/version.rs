@@ -4,6 +4,7 @@
 //! Not here: deleting many versions in one request (`object`).
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use serde::{Deserialize, Serialize};
 
 use crate::client::{S3Call, S3Client};
 use crate::encode;
@@ -25,7 +26,7 @@ pub enum Versioning {
 }
 
 /// One version of an object, or a delete marker.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VersionEntry {
     /// Its key.
     pub key: String,

@@ -22,6 +22,7 @@ pub mod scm;
 mod secret;
 pub mod status;
 pub mod storage;
+pub mod text;
 pub mod world;
 
 /// The value of `x-amz-id-2` in every response and event of Ferrozone.

@@ -2,14 +2,17 @@
 
 use rpc::service::CallError;
 use wire::om::{
-    AlertState, GetAlerts, GetTarget, JoinTokens, ListJoinTokens, ListRateLimits, RateLimits,
+    AlertState, GetAlerts, GetTarget, JoinTokens, ListJoinTokens, ListProvisioning, ListRateLimits,
+    ProvisioningRecords, RateLimits,
 };
 
 use super::Handle;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::RowsExt;
-use crate::state::cluster::schema::{META, META_ALERTS, META_JOIN_TOKENS, META_RATE_LIMITS};
+use crate::state::cluster::schema::{
+    META, META_ALERTS, META_JOIN_TOKENS, META_PROVISIONING, META_RATE_LIMITS,
+};
 use crate::state::journal::subscription;
 
 impl Handle for ListRateLimits {
@@ -21,6 +24,12 @@ impl Handle for ListRateLimits {
 impl Handle for ListJoinTokens {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<JoinTokens, CallError> {
         om.read(|view| Ok(view.row(META, META_JOIN_TOKENS)?.unwrap_or_default())).await
+    }
+}
+
+impl Handle for ListProvisioning {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<ProvisioningRecords, CallError> {
+        om.read(|view| Ok(view.row(META, META_PROVISIONING)?.unwrap_or_default())).await
     }
 }
 

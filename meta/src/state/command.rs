@@ -17,6 +17,7 @@ use bytes::Bytes;
 use store::StoreError;
 use wire::ids::{BlockId, BucketId, WriteId};
 use wire::message_pack::{self, Decoder};
+use wire::om::RecordProvisioning;
 use wire::om::{
     AbortUpload, AdvanceCursor, ChangeAccount, ChangeOmGroups, ChangeSettings, ChangeSnapshots,
     ChangeTarget, CommitKey, CommitPart, CompleteUpload, ConfirmTime, CopyKey, CorrectDirectory,
@@ -185,6 +186,7 @@ commands! {
     80 => Refuse,
     81 => SetRootKey,
     82 => PostponeDeletion,
+    83 => RecordProvisioning,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written

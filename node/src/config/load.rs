@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use platform::fs;
+use platform::user_file;
 
 use super::keys::{check_key, check_keys};
 use super::minio;
 use super::sections::Config;
+use super::units::parse_switch;
 use super::variables::{
     DISKS_VARIABLE, METADATA_DIRS_VARIABLE, PREFIX, directories_in, is_service_link,
 };
@@ -39,7 +41,7 @@ impl Config {
     ) -> anyhow::Result<Self> {
         let mut table = match file {
             Some(file) => {
-                let text = fs::read_to_string(file)
+                let text = user_file::read(file)
                     .with_context(|| format!("read configuration {}", file.display()))?;
                 let table: toml::Table = toml::from_str(&text)
                     .with_context(|| format!("parse configuration {}", file.display()))?;
@@ -58,6 +60,8 @@ impl Config {
             set(&mut table, &path.to_lowercase(), value)
                 .with_context(|| format!("environment variable {name}"))?;
         }
+
+        read_switches(&mut table);
 
         let mut directories = match directories {
             [] => directories_in(&environment, DISKS_VARIABLE)?,
@@ -235,6 +239,22 @@ fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     };
     section.insert(name.to_owned(), value);
     Ok(())
+}
+
+/// Replaces words such as `ON` by booleans, in the keys that take those.
+fn read_switches(table: &mut toml::Table) {
+    for (section, keys) in table {
+        for (name, value) in keys.as_table_mut().into_iter().flatten() {
+            let word = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            let dotted = format!("{section}.{name}");
+            if let Ok(switch) = parse_switch(&word).map(toml::Value::Boolean)
+                && !accepts(&dotted, value)
+                && accepts(&dotted, &switch)
+            {
+                *value = switch;
+            }
+        }
+    }
 }
 
 /// Returns whether a key takes values of this type.

@@ -23,6 +23,7 @@ use super::disks::STORE_NAMES;
 use super::load::{get, set_default};
 use super::minio_targets::MinioEvents;
 use super::sections::{Compat, Config};
+use super::units::parse_switch;
 
 /// The default admin port in this mode. Most setups give port 9001 to MinIO's console.
 pub(crate) const ADMIN_PORT: u16 = 9004;
@@ -68,7 +69,7 @@ impl Variables {
     /// Fills in the unset keys of `table`, first from the variables and then from MinIO's defaults.
     pub(super) fn apply(&mut self, table: &mut Table) -> anyhow::Result<()> {
         // The console cannot be disabled, but it can be restricted to loopback.
-        if self.unused.get("MINIO_BROWSER").is_some_and(|value| value == "off")
+        if self.unused.get("MINIO_BROWSER").is_some_and(|value| parse_switch(value) == Ok(false))
             && set_default(table, "console.address", "127.0.0.1:0".into())
         {
             self.unused.remove("MINIO_BROWSER");

@@ -72,8 +72,9 @@ impl TargetVariables<'_> {
     /// place.
     fn take(&mut self, setting: &str) -> Option<String> {
         let value = self.unused.remove(&self.name(setting))?;
+        let value = platform::user_file::trim_secret(&value);
         let unquoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        Some(unquoted.unwrap_or(&value).to_owned()).filter(|value| !value.is_empty())
+        Some(unquoted.unwrap_or(value).to_owned()).filter(|value| !value.is_empty())
     }
 
     fn required(&mut self, setting: &str) -> Result<String, String> {
@@ -81,8 +82,7 @@ impl TargetVariables<'_> {
     }
 
     fn is_on(&mut self, setting: &str) -> bool {
-        let words = ["on", "true", "t", "1", "enabled"];
-        self.take(setting).is_some_and(|value| words.contains(&value.to_lowercase().as_str()))
+        self.take(setting).is_some_and(|value| super::units::parse_switch(&value) == Ok(true))
     }
 
     fn scheme(&mut self, kind: TargetKind) -> &'static str {

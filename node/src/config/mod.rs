@@ -33,7 +33,7 @@ pub use sections::{
     Admin, Backup, ClusterFiles, Compat, Config, Console, Datanode, Internal, Node, OidcIssuer, Om,
     S3, Scm, Secret, Vault,
 };
-pub use units::{Size, Span};
+pub use units::{Size, Span, parse_calendar_span, parse_switch, parse_switch_variable};
 pub use variables::{DISKS_VARIABLE, METADATA_DIRS_VARIABLE, reject_unknown_variables};
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Parses human-readable sizes, durations and snapshot schedules.
+//! Parses human-readable sizes, durations, switches and snapshot schedules.
 
 use std::str::FromStr;
 use std::time::Duration;
 
+use jiff::SpanRelativeTo;
 use serde::{Deserialize, Serialize};
 use wire::om::SnapshotSchedule;
 
@@ -11,7 +12,7 @@ use wire::om::SnapshotSchedule;
 #[serde(try_from = "TextOrNumber", into = "String")]
 pub struct Size(pub u64);
 
-/// A span of time, written as `10s`, `1h`, `7d`.
+/// A span of time, written as `10s`, `1h30m` or `7d`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "TextOrNumber", into = "String")]
 pub struct Span(pub Duration);
@@ -55,20 +56,38 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || format!("{text:?} is not a duration such as 500ms, 10s, 5m, 1h or 7d");
-        let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-        let number: u64 = digits.trim().parse().map_err(|_| refuse())?;
-
-        let unit_ms = match text[digits.len()..].trim() {
-            "ms" => 1,
-            "s" => 1000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(refuse()),
-        };
-        Ok(Self(Duration::from_millis(number.checked_mul(unit_ms).ok_or_else(refuse)?)))
+        let exact = |span: jiff::Span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok();
+        let duration = parse_calendar_span(text).and_then(exact).and_then(|it| it.try_into().ok());
+        let refuse = || format!("{text:?} is not a duration such as 500ms, 10s, 1h30m, 7d or 1w");
+        duration.map(Self).ok_or_else(refuse)
     }
+}
+
+/// Parses a duration that may also be negative or have months, such as `2 hours ago` or `1y`.
+pub fn parse_calendar_span(text: &str) -> Option<jiff::Span> {
+    // To some programs this means months, and to others minutes.
+    let is_ambiguous = text.chars().filter(|it| it.is_alphabetic()).eq(['M']);
+    text.trim().to_lowercase().parse().ok().filter(|_| !is_ambiguous)
+}
+
+/// Parses a switch, such as `on`, `False` or `1`.
+///
+/// # Errors
+/// If the text is no such word.
+pub fn parse_switch(text: &str) -> Result<bool, String> {
+    match text.trim().to_lowercase().as_str() {
+        "on" | "true" | "t" | "yes" | "y" | "1" | "enabled" => Ok(true),
+        "off" | "false" | "f" | "no" | "n" | "0" | "disabled" => Ok(false),
+        _ => Err(format!("{text:?} is neither on nor off")),
+    }
+}
+
+/// Like [`parse_switch`], for a variable. An empty one counts as not set.
+///
+/// # Errors
+/// As [`parse_switch`].
+pub fn parse_switch_variable(text: &str) -> Result<bool, String> {
+    if text.is_empty() { Ok(false) } else { parse_switch(text) }
 }
 
 impl TryFrom<TextOrNumber> for Span {
@@ -104,7 +123,7 @@ impl TryFrom<String> for Schedule {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        if text == "off" {
+        if parse_switch(&text) == Ok(false) {
             return Ok(Self(None));
         }
         let refuse =
@@ -119,5 +138,29 @@ impl From<Schedule> for String {
     fn from(Schedule(schedule): Schedule) -> String {
         let Some(SnapshotSchedule { every_seconds, keep }) = schedule else { return "off".into() };
         format!("{}:{keep}", String::from(Span(Duration::from_secs(every_seconds.into()))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_the_usual_spellings() {
+        for (text, seconds) in [
+            ("1h30m", 5400),
+            ("1H30M", 5400),
+            ("1.5h", 5400),
+            (" 10 s", 10),
+            ("5min", 300),
+            ("1w", 604_800),
+            ("2 days", 172_800),
+            ("31536000000ms", 31_536_000),
+        ] {
+            assert_eq!(text.parse(), Ok(Span(Duration::from_secs(seconds))), "{text}");
+        }
+        for text in ["", "5", "-1h", "1h ago", "1M", "1mo", "1y", "soon"] {
+            assert!(text.parse::<Span>().is_err(), "{text}");
+        }
     }
 }

@@ -9,7 +9,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use platform::fs;
+use platform::user_file;
 use serde::{Deserialize, Serialize};
 use wire::cluster_key::{ClusterKey, body_digest};
 use wire::om::{RootKey, RootKeyPurpose, Secret};
@@ -193,13 +193,14 @@ fn from_environment(
     names: &[&str],
 ) -> anyhow::Result<Option<String>> {
     for name in names {
-        if let Some(value) = environment(name).filter(|value| !value.is_empty()) {
+        let value = environment(name).map(|value| user_file::trim_secret(&value).to_owned());
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
             return Ok(Some(value));
         }
         if let Some(file) = environment(&format!("{name}_FILE")) {
-            let value = fs::read_to_string(file.as_ref())
+            let value = user_file::read_secret(file.as_ref())
                 .with_context(|| format!("read {name}_FILE {file}"))?;
-            return Ok(Some(value.trim_end_matches(['\r', '\n']).to_owned()));
+            return Ok(Some(value));
         }
     }
     Ok(None)

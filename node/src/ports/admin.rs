@@ -15,7 +15,7 @@ use axum::{Json, Router};
 use gateway::TrustedProxies;
 use http::StatusCode;
 use http::header::AUTHORIZATION;
-use platform::fs;
+use platform::user_file;
 use platform::worker::Workers;
 use rpc::http::ClientOrigin;
 use rpc::http::tls::TlsSession;
@@ -89,13 +89,13 @@ fn metrics_token(admin: &Admin) -> anyhow::Result<Option<String>> {
         }
         (Some(token), None) => ("admin.metrics_token", token.0.clone()),
         (None, Some(file)) => {
-            let text = fs::read_to_string(file)
+            let text = user_file::read(file)
                 .with_context(|| format!("read {} (admin.metrics_token_file)", file.display()))?;
             ("admin.metrics_token_file", text)
         }
     };
 
-    let token = text.trim();
+    let token = user_file::trim_secret(&text);
     ensure!(
         token.len() >= TOKEN_LENGTH_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
         "the token of {key} needs at least {TOKEN_LENGTH_MIN} ASCII characters and no spaces; \

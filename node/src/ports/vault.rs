@@ -18,7 +18,8 @@ use futures_util::future::BoxFuture;
 use gateway::KeyService;
 use http::{HeaderValue, Request, StatusCode};
 use http_client::{Client, Endpoint, TrustStore, system_authorities};
-use platform::{fs, task};
+use platform::task;
+use platform::user_file;
 use rpc::service::CallError;
 use serde_bytes::ByteBuf;
 use serde_json::{Value, json};
@@ -81,11 +82,11 @@ impl Vault {
         };
         // Read each time, because agents renew it.
         let file = self.token_file.clone();
-        let token = task::spawn_blocking(move || fs::read_to_string(&file)).await;
+        let token = task::spawn_blocking(move || user_file::read_secret(&file)).await;
         let token = token.unwrap_or_else(|error| Err(error.into()));
         let token = token
             .map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
-        let token = HeaderValue::from_str(token.trim())
+        let token = HeaderValue::from_str(&token)
             .map_err(|_| failed("the token is not a valid header value".to_owned()))?;
 
         let path = format!("{}/{verb}/{key}", self.engine);

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow};
 use futures_util::future::BoxFuture;
 use gateway::{WebToken, WebTokenError, WebTokenVerifier};
 use oidc::{ClientSettings, IssuerSettings, RelyingParty, Token, Verifier};
-use platform::fs;
+use platform::user_file;
 use web_console::SingleSignOn;
 
 use crate::config::{Config, Console};
@@ -39,7 +39,7 @@ impl WebIdentity {
             return Ok(None);
         };
         if let Some(file) = &console.oidc_client_secret_file {
-            fs::read_to_string(file)
+            user_file::read(file)
                 .with_context(|| format!("console.oidc_client_secret_file: {}", file.display()))?;
         }
 

@@ -297,7 +297,8 @@ impl Voters {
 
     /// Returns the outlines of the replicas that respond in time.
     pub(crate) async fn outlines(&self) -> Vec<LogOutline> {
-        let ask = async |it: Arc<Replica>| timeout(OUTLINE_TIMEOUT, it.outline()).await.ok()?;
+        let ask =
+            |it: Arc<Replica>| async move { timeout(OUTLINE_TIMEOUT, it.outline()).await.ok()? };
         join_all(self.all().into_values().map(ask)).await.into_iter().flatten().collect()
     }
 

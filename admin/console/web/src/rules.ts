@@ -1,10 +1,10 @@
 // Who may use a bucket, in sentences: from its policy, its grants (ACL), its owner rules and its
 // block of public access. Only for people. The server decides each request by itself.
 
-import { Failure, field, s3, target } from "./api";
+import { field } from "./api";
 import { BUCKET_ACTIONS, OBJECT_ACTIONS, named } from "./actions";
 import { joined, visible } from "./format";
-import { read } from "./setting";
+import { read, readText } from "./setting";
 
 type StringOrList = string | string[];
 type Statement = {
@@ -45,12 +45,7 @@ export type Rules = {
 
 /** Reads the text of a bucket's policy. It is empty if there is none. */
 export async function policyOf(bucket: string): Promise<string> {
-  try {
-    return await (await s3(target(bucket, "", { policy: "" }))).text();
-  } catch (error) {
-    if (error instanceof Failure && error.code === "NoSuchBucketPolicy") return "";
-    throw error;
-  }
+  return (await readText(bucket, "policy")) ?? "";
 }
 
 /** Reads all rules of a bucket. Only its owner may, or whom the owner lets. */

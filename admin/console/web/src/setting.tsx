@@ -8,23 +8,47 @@ import { Failure, isDenied, s3, target, xml } from "./api";
 import { Name, Problem } from "./components";
 import { type Route, address, go } from "./route";
 
+/** The condition under which a document is still as this page has read it, by its URL. */
+const unchanged = new Map<string, Record<string, string>>();
+
 /** Reads a document of a bucket's configuration. Undefined if it was never set. */
-export async function read(bucket: string, kind: string): Promise<Document | undefined> {
+export async function readText(bucket: string, kind: string): Promise<string | undefined> {
+  const url = target(bucket, "", { [kind]: "" });
   try {
-    return xml(await (await s3(target(bucket, "", { [kind]: "" }))).text());
+    const response = await s3(url);
+    const etag = response.headers.get("etag");
+    unchanged.set(url, etag ? { "if-match": etag } : {});
+    return await response.text();
   } catch (error) {
-    if (error instanceof Failure && error.status === 404 && error.code !== "NoSuchBucket")
-      return undefined;
-    throw error;
+    if (!(error instanceof Failure) || error.status !== 404 || error.code === "NoSuchBucket")
+      throw error;
+    unchanged.set(url, { "if-none-match": "*" });
+    return undefined;
   }
 }
 
-/** Writes a document of a bucket's configuration, or deletes it if there is none. */
+/** Like `readText`, for XML. */
+export async function read(bucket: string, kind: string): Promise<Document | undefined> {
+  const text = await readText(bucket, kind);
+  return text === undefined ? undefined : xml(text);
+}
+
+/**
+ * Writes a document of a bucket's configuration, or deletes it if there is none. Fails if it has
+ * changed since this page read it, because that change would be undone.
+ */
 export async function write(bucket: string, kind: string, body?: string) {
-  await s3(target(bucket, "", { [kind]: "" }), {
-    method: body === undefined ? "DELETE" : "PUT",
-    body,
-  });
+  const url = target(bucket, "", { [kind]: "" });
+  const method = body === undefined ? "DELETE" : "PUT";
+  try {
+    await s3(url, { method, body, headers: unchanged.get(url) });
+  } catch (error) {
+    if (!(error instanceof Failure) || error.status !== 412) throw error;
+    throw new Error(
+      "Nothing was saved, because this setting was changed elsewhere. Reload the page to see it.",
+    );
+  }
+  unchanged.delete(url);
 }
 
 export type Tree = string | number | boolean | undefined | Tree[] | { [name: string]: Tree };

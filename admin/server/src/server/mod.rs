@@ -31,6 +31,7 @@ fn all_routes() -> impl Iterator<Item = Route> {
         encryption::routes(),
         group::routes(),
         iam::routes(),
+        crate::endpoints::accounts::provisioning::routes(),
         join::routes(),
         key_rotation::routes(),
         lifecycle::routes(),

@@ -1,12 +1,13 @@
 //! Checks the TLS certificates of all running nodes.
 
+use admin_api::time_text;
 use admin_api::{Problem, ProblemCode, Severity};
 use wire::clock::UnixMs;
 use wire::cluster::upgrade::ProcessInfo;
 use wire::cluster::worker::{NodeWorkers, REPORT_STALE_MS};
 use wire::storage::domain::PortCertificate;
 
-use crate::status::wording::{date, duration, warning};
+use crate::status::wording::{duration, warning};
 
 /// How long before its expiry a certificate is reported, in milliseconds.
 const NOTICE_MS: u64 = 14 * 24 * 3600 * 1000;
@@ -29,13 +30,13 @@ fn problem(node: &str, certificate: &PortCertificate, now_ms: UnixMs) -> Option<
 
     let notice_ms = NOTICE_MS.min(not_after_ms.saturating_sub(*not_before_ms) / NOTICE_DIVISOR);
     let (state, action) = match not_after_ms.checked_sub(now_ms) {
-        None => (format!("expired on {}", date(*not_after_ms)), renew),
+        None => (format!("expired on {}", time_text(*not_after_ms)), renew),
         Some(_) if now_ms < *not_before_ms => (
-            format!("is not valid before {}", date(*not_before_ms)),
+            format!("is not valid before {}", time_text(*not_before_ms)),
             format!("Check the clock. If it is right: {renew}"),
         ),
         Some(left_ms) if left_ms < notice_ms => {
-            let (left, date) = (duration(left_ms), date(*not_after_ms));
+            let (left, date) = (duration(left_ms), time_text(*not_after_ms));
             let what = format!("The TLS certificate of the {subject} expires in {left}, on {date}");
             return Some(warning(ProblemCode::CertificateExpiring, what, renew).about(subject));
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use admin_api::time_text;
 use admin_api::{ClusterStatus, Problem, ProblemCode, node_of};
 use wire::clock::UnixMs;
 use wire::cluster::node::LivenessInfo;
@@ -14,7 +15,7 @@ use wire::storage::health::Health;
 use wire::storage::scrub::{COMPACTION_WORKER, SCRUB_WORKER};
 
 use super::outlook::unless_paused;
-use crate::status::wording::{critical, date, duration, list, replace_disk, size, warning};
+use crate::status::wording::{critical, duration, list, replace_disk, size, warning};
 
 /// If writes are rejected, disks that are fuller than this are listed as the reason.
 const FULL_PERCENT: u64 = 90;
@@ -76,7 +77,9 @@ impl DiskChecks<'_> {
         let name = label(datanode, disk);
         if disk.scrub.is_overdue && datanode.liveness == LivenessInfo::Live {
             let what = match disk.scrub.completed {
-                Some(pass) => format!("Disk {name} was last verified on {}", date(pass.started_ms)),
+                Some(pass) => {
+                    format!("Disk {name} was last verified on {}", time_text(pass.started_ms))
+                }
                 None => format!("Disk {name} has never been verified"),
             };
             let action = "Corruption can go unnoticed until the scrub finishes. To see its \

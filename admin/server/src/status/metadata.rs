@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use admin_api::time_text;
 use admin_api::{ClusterStatus, Problem, ProblemCode, Service, node_of};
 use wire::clock::UnixMs;
 use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
@@ -14,7 +15,7 @@ use wire::om::operator::OmOverview;
 
 use super::outlook::unless_paused;
 use crate::status::tolerance;
-use crate::status::wording::{critical, date, list, metadata_of, warning};
+use crate::status::wording::{critical, list, metadata_of, warning};
 
 /// Freed blocks are reported if they wait this much longer than their grace period.
 pub(super) const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
@@ -154,14 +155,14 @@ fn clock_problems(om: &OmOverview) -> Vec<Problem> {
     const ACTION: &str =
         "Correct the clock if it is wrong. When it is right, run: ferrozone admin om confirm-time";
     let clock = om.clock;
-    let says = format!("The clock of the metadata leader says {}", date(clock.now_ms));
+    let says = format!("The clock of the metadata leader says {}", time_text(clock.now_ms));
     let mut problems = Vec::new();
 
     if om.is_clock_held {
         let what = format!(
             "{says}, but the last time known to be right is {}. It has jumped forward, or that \
              node was off for more than an hour",
-            date(clock.lock_time_ms.unwrap_or(clock.now_ms))
+            time_text(clock.lock_time_ms.unwrap_or(clock.now_ms))
         );
         let impact = "Versions whose retention ended in between cannot be deleted yet. Snapshots \
                       expire later, and lifecycle rules act later.";
@@ -187,7 +188,7 @@ fn clock_problems(om: &OmOverview) -> Vec<Problem> {
 
     let what = format!(
         "{says}, but the time had already reached {}. It was ahead, or is behind now",
-        date(later_ms)
+        time_text(later_ms)
     );
     problems.push(Problem {
         impact: impact.to_owned(),

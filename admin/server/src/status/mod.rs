@@ -26,6 +26,7 @@ mod om_groups;
 mod outlook;
 mod probes;
 mod protection;
+mod provisioning;
 mod recovery;
 mod space;
 mod tolerance;
@@ -170,12 +171,13 @@ impl ScmResponses {
 }
 
 pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<ClusterStatus> {
-    let (om, scm, damage, restore, upgrade, minio_bytes) = join!(
+    let (om, scm, damage, restore, upgrade, provisioned, minio_bytes) = join!(
         OmResponses::gather(context),
         ScmResponses::gather(context),
         with_timeout(damage::find(context, KEYS_NAMED_MAX)),
         with_timeout(recovery::problems(context)),
         with_timeout(nodes::upgrade_problem(context)),
+        with_timeout(provisioning::problems(context)),
         context.minio_bytes(),
     );
 
@@ -191,6 +193,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
                 "The check of the upgrade",
                 upgrade.as_ref().err().filter(|_| om.are_groups_up()),
             ),
+            (ProblemCode::CheckFailed, "The check of provisioning", provisioned.as_ref().err()),
             (ProblemCode::CheckFailed, "The check of erasure coding", scm.coding.as_ref().err()),
             (ProblemCode::PauseUnknown, "The check for paused jobs", scm.paused.as_ref().err()),
             (
@@ -205,6 +208,7 @@ pub(crate) async fn get(context: &AdminContext, _: GetStatus) -> ApiResult<Clust
     }
     problems.extend(restore.unwrap_or_default());
     problems.extend(upgrade.unwrap_or_default());
+    problems.extend(provisioned.unwrap_or_default());
 
     let paused = scm.paused.clone().unwrap_or_default();
     let (status, pinned) = assemble(context, om, scm, damage.ok(), problems);

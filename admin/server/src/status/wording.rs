@@ -1,7 +1,6 @@
 //! Helpers for the texts that `status` shows.
 
 use admin_api::{Problem, ProblemCode, Service, Severity};
-use wire::clock::UnixMs;
 
 /// Maximum number of names in a list.
 const NAMES_MAX: usize = 6;
@@ -41,16 +40,6 @@ pub(crate) fn duration(ms: u64) -> String {
         seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
         seconds => format!("{} d", seconds / 86_400),
     }
-}
-
-/// Formats a time as `2027-01-05 14:30:00 UTC`.
-pub(crate) fn date(time_ms: UnixMs) -> String {
-    let time =
-        i64::try_from(time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    time.map_or_else(
-        || time_ms.to_string(),
-        |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
-    )
 }
 
 pub(crate) fn plural(number: u64, noun: &str) -> String {

@@ -17,24 +17,26 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 use http::HeaderMap;
-use s3_client::{Error, VersionEntry, Versioning};
+use s3_client::{Error, S3Client, VersionEntry, Versioning};
 use wire::status::DISKS_FULL_REASON;
 
 use super::cleanup::Cleanup;
 use super::delete::{is_clients_marker, remaining};
 use super::options::{MirrorOptions, MirrorTarget, Property};
+use super::record::CopyRecord;
 use super::report::MirrorReport;
-use super::settings::{BucketSettings, enable_object_lock, expiring_prefixes};
+use super::settings::{BucketSettings, expiring_prefixes};
 use super::source::{MirrorSource, SourceFacts, ferrozone_created, versioning};
 use crate::address::S3Address;
+use crate::s3::sort::{KEY_SEARCH_MAX, sorted};
 use crate::s3::steps::{is_fatal, run_concurrently};
 use crate::show::count;
 use mirror::bandwidth::Transfer;
 use mirror::copy::{CopyProvenance, VersionCopier, is_digest_mismatch};
-use mirror::listing::{HistoryPairs, KeyHistory, id_of, time_of};
+use mirror::listing::{self, Histories, HistoryPairs, KeyHistory, id_of, time_of};
 use mirror::lock::{COMPLIANCE, VersionLock};
 use mirror::origin::{SourceBucket, TargetVersion, plan_mirror};
 use mirror::plan::Step;
@@ -74,6 +76,7 @@ pub(super) struct BucketMirror<'a> {
     pub(super) copier: VersionCopier<'a>,
     /// What copies say about the source.
     origin: &'a SourceBucket,
+    pub(super) record: CopyRecord,
     /// Whether the target has the source's default retention in governance mode. It is lifted from
     /// a new copy whose source has no retention.
     lifts_default: bool,
@@ -166,7 +169,7 @@ impl MirrorRun<'_> {
             }
             if has_lock == Some(true) {
                 let advice = "enable the object lock (--ignore locks copies without it)";
-                enable_object_lock(target).await.context(advice)?;
+                target.enable_object_lock().await.context(advice)?;
             }
         }
 
@@ -175,6 +178,10 @@ impl MirrorRun<'_> {
         // The same class can mean more redundancy on another server, as on MinIO.
         let copies_classes = is_ferrozone && is_to_ferrozone && args.wants(Property::StorageClass);
         let origin = &origin;
+        // No client can write before the drop-in mode's import has ended.
+        let keeps_record = is_to_ferrozone && !args.is_drop_in;
+        let recorded = (keeps_record && present.is_some() && !args.recopy).then_some(target);
+        let record = CopyRecord::read(recorded, origin, from, to).await?;
 
         let copies_times = AtomicBool::new(args.wants(Property::Times));
         let mirror = BucketMirror {
@@ -183,6 +190,7 @@ impl MirrorRun<'_> {
             report,
             cleanup,
             origin,
+            record,
             lifts_default,
             from,
             to,
@@ -222,7 +230,10 @@ impl MirrorRun<'_> {
         if has_quota && args.wants(Property::Quotas) && present.is_some() && !args.dry_run {
             mirror.lift_quota().await?;
         }
-        let mut differences = mirror.mirror_objects().await?;
+        let mut differences = match mirror.mirror_objects().await {
+            Ok(differences) => differences,
+            Err(error) => return mirror.save_record(false).await.and(Err(error)),
+        };
         if args.is_final {
             mirror.is_incomplete.set(false);
             // A copy looks foreign if its metadata leaves no room for its origin.
@@ -239,6 +250,7 @@ impl MirrorRun<'_> {
         } else if args.wants(Property::Settings) {
             report.note_once("the settings of a bucket are not copied with a folder".to_owned())?;
         }
+        mirror.save_record(true).await?;
         report.totals.borrow_mut().buckets += 1;
         report.differs(from, to, &differences)
     }
@@ -247,6 +259,23 @@ impl MirrorRun<'_> {
 impl BucketMirror<'_> {
     fn is_entire_bucket(&self) -> bool {
         self.from.key.is_empty() && self.to.key.is_empty()
+    }
+
+    /// Leaves the record for later runs in the target. A failure is only a note, because the copies
+    /// are complete without it.
+    async fn save_record(&self, is_complete: bool) -> anyhow::Result<()> {
+        let saved = match self.copier.is_to_ferrozone {
+            _ if self.args.dry_run || self.args.is_drop_in => Ok(()),
+            true => self.record.save(self.target, self.origin, is_complete).await,
+            false => Err(anyhow!("the target is not recognized as Ferrozone")),
+        };
+        saved.or_else(|error| {
+            self.report.note_once(format!(
+                "a later run could revive copies that are deleted in {}, because they were not \
+                 recorded: {error:#}",
+                self.to
+            ))
+        })
     }
 
     /// Suspends versioning that was enabled before this run, as in the source, unless other objects
@@ -357,10 +386,21 @@ impl BucketMirror<'_> {
 
     /// Lists both locations and matches their keys. Ends after an error.
     fn pairs(&self) -> impl Stream<Item = anyhow::Result<(KeyHistory, KeyHistory)>> {
-        let source = self.source.client.histories(self.from.location(), self.lists_versions.0);
+        let source = match self.run.source {
+            MirrorSource::Server(server) => {
+                in_order(&server.client, self.from, self.lists_versions.0)
+            }
+            MirrorSource::Directories(_) => {
+                self.source.client.histories(self.from.location(), self.lists_versions.0)
+            }
+        };
         let target = match self.is_absent {
             true => stream::empty().boxed(),
-            false => self.target.client.histories(self.to.location(), self.lists_versions.1),
+            // The drop-in mode lists its own server, and may have no space for temporary files.
+            false if self.args.is_drop_in => {
+                self.target.client.histories(self.to.location(), self.lists_versions.1)
+            }
+            false => in_order(self.target.client, self.to, self.lists_versions.1),
         };
         stream::unfold(Some(HistoryPairs::new(source, target)), async |pairs| {
             let mut pairs = pairs?;
@@ -421,8 +461,8 @@ impl BucketMirror<'_> {
             let current = current.map(|version| version.etag.clone());
             let plan = plan_mirror(&source.versions, &self.with_headers(present).await?);
 
-            match self.add(&missing(&source.versions, &plan.steps), &to, current, &mut copied).await
-            {
+            let missing = self.missing(&source.versions, &plan.steps);
+            match self.add(&missing, &to, current, &mut copied).await {
                 Ok(()) => break,
                 Err(error) if error.is::<Unreadable>() => {
                     skipped = Some(error);
@@ -504,6 +544,7 @@ impl BucketMirror<'_> {
                     }
                     added => current = added?,
                 }
+                self.record.note_new_copy(version);
             }
 
             let mut totals = self.report.totals.borrow_mut();
@@ -574,16 +615,19 @@ impl BucketMirror<'_> {
         reasons: &mut Vec<String>,
     ) -> anyhow::Result<bool> {
         // An object that cannot be read, such as one with SSE-C, may be from others.
-        let mut target =
-            self.with_headers(target).await.inspect_err(|_| self.has_foreign_objects.set(true))?;
+        let mut target = self.with_headers(target).await.inspect_err(|_| {
+            self.has_foreign_objects.set(true);
+            source.iter().for_each(|version| self.record.note(version, false));
+        })?;
         if self.args.dry_run && self.may_delete.get() {
             target = remaining(source, &target);
         }
 
         let plan = plan_mirror(source, &target);
-        let missing = missing(source, &plan.steps);
+        let missing = self.missing(source, &plan.steps);
         let copies = plan.copies.iter().map(|copy| copy.map(|at| &target[at]));
         let pairs: Vec<_> = source.iter().zip(copies).collect();
+        pairs.iter().for_each(|(version, copy)| self.record.note(version, copy.is_some()));
         reasons.extend(plan.obstacle.filter(|_| !source.is_empty()).map(|it| it.to_string()));
         let is_replaced = !self.lists_versions.1 && !missing.is_empty();
         if !is_replaced {
@@ -594,6 +638,11 @@ impl BucketMirror<'_> {
         let absent = pairs.iter().filter(|(_, copy)| copy.is_none()).count() - to_come;
         if absent > 0 {
             reasons.push(format!("{} missing in the target", count(absent as u64, "version")));
+        }
+        if plan.steps.len() > missing.len() {
+            let why =
+                "it was deleted in the target after it was copied, and only --recopy revives it";
+            reasons.push(why.to_owned());
         }
 
         // A copy is dated earlier if the source's clock is ahead. That cannot be helped.
@@ -660,20 +709,38 @@ impl BucketMirror<'_> {
 
     /// Returns the versions that the target has of one key now.
     pub(super) async fn versions_of(&self, to: &S3Address) -> anyhow::Result<Vec<VersionEntry>> {
-        let mut histories = self.target.client.histories(to.location(), self.lists_versions.1);
-        // Longer keys come after the key itself.
-        let first = histories.try_next().await?.filter(|history| history.name.is_empty());
-        Ok(first.map(|history| history.versions).unwrap_or_default())
+        let mut listed =
+            listing::versions(self.target.client, to.location(), self.lists_versions.1);
+        let (mut versions, mut others) = (Vec::new(), 0);
+
+        while let Some(version) = listed.try_next().await? {
+            if version.key == to.key {
+                versions.push(version);
+            } else if !versions.is_empty() || others == KEY_SEARCH_MAX {
+                break;
+            } else {
+                others += 1;
+            }
+        }
+        versions.reverse();
+        Ok(versions)
+    }
+
+    /// Returns the versions of the source that the steps of a plan copy, except those that a client
+    /// has deleted in the target.
+    fn missing<'v>(&self, source: &'v [VersionEntry], steps: &[Step]) -> Vec<&'v VersionEntry> {
+        let copied = steps.iter().filter_map(|step| match step {
+            Step::Copy(at, _) | Step::CopyMarker(at) => Some(&source[*at]),
+            Step::Raise(..) | Step::RaiseMarker(_) => None,
+        });
+        copied.filter(|version| !self.record.was_copied(version)).collect()
     }
 }
 
-/// Returns the versions of the source that the steps of a plan copy.
-fn missing<'v>(source: &'v [VersionEntry], steps: &[Step]) -> Vec<&'v VersionEntry> {
-    let copied = steps.iter().filter_map(|step| match step {
-        Step::Copy(at, _) | Step::CopyMarker(at) => Some(&source[*at]),
-        Step::Raise(..) | Step::RaiseMarker(_) => None,
-    });
-    copied.collect()
+/// Lists a location in the order of keys, whatever order its server has.
+fn in_order<'a>(client: &'a S3Client, place: &'a S3Address, lists_versions: bool) -> Histories<'a> {
+    let versions = listing::versions(client, place.location(), lists_versions);
+    listing::histories(sorted(versions, |version| &version.key), place.location())
 }
 
 /// Returns whether a Ferrozone has rejected a copy for lack of space, or a run has stopped for that

@@ -30,12 +30,14 @@ use mirror::origin::SourceBucket;
 use mirror::remote::RemoteBucket;
 use mirror::source::{Source, SourceObject, Unreadable};
 use parking_lot::Mutex;
+use platform::user_file;
 use quick_xml::escape::escape;
 use s3_client::{VersionEntry, Versioning};
 use tokio::task::spawn_blocking;
 use wire::om::Secret;
 
 use super::minio::IamExport;
+use crate::connection::variables::secret_variable;
 use crate::connection::variables::variable;
 use crate::output::not_found;
 
@@ -74,14 +76,14 @@ impl MinioSecrets {
 /// Returns the value of the first of these variables that is set, directly or as `NAME_FILE`.
 fn secret(names: &[&str]) -> anyhow::Result<Option<String>> {
     for name in names {
-        if let Some(value) = variable(name) {
+        if let Some(value) = secret_variable(name) {
             return Ok(Some(value));
         }
         let Some(file) = variable(&format!("{name}_FILE")) else { continue };
-        let text = std::fs::read_to_string(Path::new(SECRETS_DIR).join(&file))
-            .or_else(|_| std::fs::read_to_string(&file));
+        let text = user_file::read_secret(&Path::new(SECRETS_DIR).join(&file))
+            .or_else(|_| user_file::read_secret(Path::new(&file)));
         match text {
-            Ok(text) => return Ok(Some(text.trim().to_owned())),
+            Ok(text) => return Ok(Some(text)),
             // MinIO's image sets these variables to the names of secrets that need not exist.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && !file.contains('/') => {}
             Err(error) => return Err(error).context(format!("read {file} ({name}_FILE)")),

@@ -48,7 +48,11 @@ pub(crate) async fn import_minio(
     buckets.retain(|name| accepted.is_none_or(|it| it.different_by_bucket.contains_key(name)));
     let locations = whole_buckets(&buckets);
 
-    let options = &MirrorOptions { is_final: accepted.is_some(), ..MirrorOptions::default() };
+    let options = &MirrorOptions {
+        is_drop_in: true,
+        is_final: accepted.is_some(),
+        ..MirrorOptions::default()
+    };
     let report = &MirrorReport::new(false, ReportFormat::Log, ProgressBar::hidden());
     let export = directories.iam().await;
     if let Err(error) = &export {

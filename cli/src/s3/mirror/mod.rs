@@ -1,8 +1,8 @@
 //! `ferrozone mirror`: moves buckets from another S3 server or from the directories of a stopped
 //! MinIO, and the users of a MinIO.
 //!
-//! The target itself says how far an earlier run came, so there is no other state, and a killed run
-//! is continued by the same command.
+//! The target itself says how far an earlier run came, and what was copied before (`record`). So a
+//! killed run is continued by the same command, on any machine.
 //!
 //! Code map: `bucket` has the passes over one bucket. They use the crate `mirror` (which
 //! versions are missing, and copying them), `delete`, `properties` (what a listing does not show),
@@ -24,6 +24,7 @@ mod options;
 mod properties;
 mod quota;
 mod read_back;
+mod record;
 mod report;
 mod run;
 mod settings;
@@ -76,8 +77,9 @@ MINIO_ROOT_PASSWORD, or their _FILE variants, as they were set for MinIO.
 
 Versions and delete markers are copied in their order, with metadata, tags, encryption, object
 locks, storage classes and times. The settings of the bucket follow, such as its policy. What
-others wrote in the target is never covered or deleted. An interrupted run continues when the same
-command is given again. Run it once more when clients have stopped writing to the old server.
+others wrote in the target is never covered or deleted, and what they deleted or retagged there is
+reported instead of copied again. An interrupted run continues when the same command is given again.
+Run it once more when clients have stopped writing to the old server.
 
 The report names all that is left behind, such as objects with SSE-C, objects with SSE-KMS whose
 key the target lacks, and ACLs.
@@ -217,6 +219,7 @@ async fn open_directories(paths: &[PathBuf]) -> anyhow::Result<Option<MinioDirec
     if paths.is_empty() {
         return Ok(None);
     }
+    crate::minio_env::apply()?;
     MinioDirectories::open(paths, MinioSecrets::of_environment()?).await.map(Some)
 }
 

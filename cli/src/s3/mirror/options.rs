@@ -29,10 +29,17 @@ pub(super) struct MirrorOptions {
     /// default retention if they differ. Imported keys are disabled.
     #[arg(long)]
     pub(super) delete: bool,
+    /// Also copy the versions, tags and settings that were deleted or changed in the target since
+    /// they were last copied.
+    #[arg(long)]
+    pub(super) recopy: bool,
     /// Do not count these as differences. Locks, times, storage classes, quotas and the settings of
     /// buckets are then not copied either.
     #[arg(long, value_name = "WHAT", value_delimiter = ',')]
     pub(super) ignore: Vec<Property>,
+    /// Whether this is the import of the drop-in mode, which ends before any client is served.
+    #[arg(skip)]
+    pub(super) is_drop_in: bool,
     /// Whether no later run follows and no other client has written to the target. Then newer
     /// versions and the settings of a bucket do not wait for a version that cannot be copied.
     #[arg(skip)]

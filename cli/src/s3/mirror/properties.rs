@@ -87,15 +87,21 @@ impl BucketMirror<'_> {
         let copy = &stored.entry;
         let (tags, found) = tokio::try_join!(self.source.tags(version), self.target.tags(copy))?;
         if tags == found {
+            self.record.note_tags(version, &tags);
             return Ok(None);
         }
         if stored.is_foreign() {
             self.has_foreign_objects.set(true);
             return Ok(Some(format!("the tags differ, but {NOT_A_COPY}")));
         }
+        if self.record.may_be_retagged(version, &found) {
+            let why = "they may have been changed in the target, and only --recopy overwrites that";
+            return Ok(Some(format!("the tags differ: {why}")));
+        }
 
         if !self.args.dry_run {
-            self.target.put_tags(copy, tags).await.context("the tags differ")?;
+            self.target.put_tags(copy, tags.clone()).await.context("the tags differ")?;
+            self.record.note_tags(version, &tags);
         }
         self.report.updated(format!("the tags of {}", self.shown(copy)))?;
         Ok(None)

@@ -4,13 +4,14 @@
 //! * A setting is copied whole or not at all.
 //! * No setting of a bucket changes if that has objects from others. A policy could publish them,
 //!   and a lifecycle rule could delete them.
+//! * A setting that a client has changed since it was copied is written only with `--recopy`.
 //! * A setting is removed, and a policy or default retention is replaced, only with `--delete`.
 //! * The default retention and encryption, the lifecycle rules and the policy wait until the copies
 //!   are complete.
 
 use anyhow::{Context, anyhow, bail, ensure};
 use auth::Policy;
-use s3_client::Element;
+use s3_client::{Element, SettingChange};
 
 use super::bucket::BucketMirror;
 use super::minio;
@@ -64,10 +65,8 @@ const SETTINGS: [BucketSetting; 12] = [
     setting(POLICY, "policy", Handling::Mirrored),
 ];
 
-/// The object lock without a default retention, which would lock versions that are free in the
-/// source.
-const LOCK_ENABLED: &str = "<ObjectLockConfiguration>\
-    <ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+const CHANGED_IN_TARGET: &str = "it was changed in the target, and only --recopy overwrites that";
+
 /// A public access block that allows public policies, but still no public ACLs.
 const ONLY_ACLS_BLOCKED: &str = "<PublicAccessBlockConfiguration>\
     <BlockPublicAcls>true</BlockPublicAcls><IgnorePublicAcls>true</IgnorePublicAcls>\
@@ -177,14 +176,6 @@ impl<S: Source + ?Sized> BucketSettings for RemoteBucket<'_, S> {
     }
 }
 
-/// Enables Object Lock, unless the bucket has it.
-pub(super) async fn enable_object_lock(bucket: RemoteBucket<'_>) -> anyhow::Result<()> {
-    if !bucket.has_object_lock().await? {
-        bucket.client.put_setting(bucket.name, OBJECT_LOCK, LOCK_ENABLED.to_owned()).await?;
-    }
-    Ok(())
-}
-
 impl BucketMirror<'_> {
     /// Copies the settings, and returns how the buckets still differ.
     pub(super) async fn update_settings(&self) -> Vec<String> {
@@ -243,12 +234,16 @@ impl BucketMirror<'_> {
             [&wanted, &adapted, &found].map(|it| it.as_deref().and_then(SettingDocument::parse));
         if new != old && (adapted_new.is_none() || adapted_new != old) {
             ensure!(handling != Handling::Compared, "the target lacks it, and it cannot be copied");
+            let has_rule =
+                |it: &Option<String>| it.as_ref().is_some_and(|it| it.contains("<Rule>"));
+            // Users are told to remove a default retention while unlocked objects are copied.
+            let is_lifted = name == OBJECT_LOCK && !has_rule(&found);
+            let is_changed = self.record.is_setting_changed(name, found.as_deref());
+            ensure!(is_lifted || !is_changed, CHANGED_IN_TARGET);
             ensure!(
                 !self.has_foreign_objects.get(),
                 "it differs, and stays as it is because the target has objects from others"
             );
-            let has_rule =
-                |it: &Option<String>| it.as_ref().is_some_and(|it| it.contains("<Rule>"));
             let is_removal =
                 wanted.is_none() || (name == OBJECT_LOCK && has_rule(&found) && !has_rule(&wanted));
             ensure!(
@@ -271,9 +266,9 @@ impl BucketMirror<'_> {
                 "it waits for a run in which every object is copied and its lock is compared"
             );
 
-            let mut written = self.write_setting(name, wanted).await;
+            let mut written = self.write_setting(name, found.as_deref(), wanted).await;
             if adapted.is_some() && written.as_ref().is_err_and(is_unknown_principal) {
-                written = self.write_setting(name, adapted).await;
+                written = self.write_setting(name, found.as_deref(), adapted).await;
                 if written.is_ok() {
                     let what = "refers to the users and roles of its own account";
                     self.report.note_once(format!("the policy of {} {what}", self.to))?;
@@ -281,9 +276,20 @@ impl BucketMirror<'_> {
             }
             written.context("it was not copied")?;
             self.report.updated(format!("the {shown} of {}", self.to))?;
+            self.note_written(name).await?;
+        } else {
+            self.record.note_setting(name, found.as_deref());
         }
 
         ensure!(narrowed.is_empty(), "it allows less than in MinIO: {}", narrowed.join(", "));
+        Ok(())
+    }
+
+    /// Records a setting as the target has stored it.
+    async fn note_written(&self, name: &str) -> anyhow::Result<()> {
+        if !self.args.dry_run {
+            self.record.note_setting(name, self.target.setting(name).await?.as_deref());
+        }
         Ok(())
     }
 
@@ -304,13 +310,16 @@ impl BucketMirror<'_> {
         (adapted != policy).then_some(adapted)
     }
 
-    async fn write_setting(&self, name: &str, document: Option<String>) -> anyhow::Result<()> {
-        let RemoteBucket { client, name: bucket } = self.target;
+    /// Replaces or deletes a setting of the target, which was `seen` when that was decided.
+    async fn write_setting(
+        &self,
+        name: &str,
+        seen: Option<&str>,
+        document: Option<String>,
+    ) -> anyhow::Result<()> {
+        let bucket = self.target.name;
         let Some(document) = document else {
-            if !self.args.dry_run {
-                client.delete_document(bucket, name).await?;
-            }
-            return Ok(());
+            return self.replace_unchanged(name, seen, SettingChange::Delete).await;
         };
 
         // A dry run asks our own parsers what the target would say.
@@ -326,7 +335,24 @@ impl BucketMirror<'_> {
         if self.args.dry_run {
             return parsed.map(drop);
         }
-        Ok(client.put_setting(bucket, name, document).await?)
+        self.replace_unchanged(name, seen, SettingChange::put(name, document)).await
+    }
+
+    async fn replace_unchanged(
+        &self,
+        name: &str,
+        seen: Option<&str>,
+        change: SettingChange,
+    ) -> anyhow::Result<()> {
+        if self.args.dry_run {
+            return Ok(());
+        }
+        let decide = async |_: Option<String>| {
+            let is_unchanged = self.target.setting(name).await?.as_deref() == seen;
+            ensure!(is_unchanged, "it was changed in the target during this run");
+            Ok(change.clone())
+        };
+        self.target.client.update_setting(self.target.name, name, decide).await
     }
 
     /// Lifts the block that a new bucket has, unless the source has one too.
@@ -334,10 +360,14 @@ impl BucketMirror<'_> {
         if self.source.setting(BLOCK).await?.is_some() {
             return Ok(());
         }
-        if !self.args.dry_run && self.target.setting(BLOCK).await?.is_some() {
-            let RemoteBucket { client, name } = self.target;
-            client.put_setting(name, BLOCK, ONLY_ACLS_BLOCKED.to_owned()).await?;
+        let found = if self.is_absent { None } else { self.target.setting(BLOCK).await? };
+        if let Some(found) = found.as_deref() {
+            let is_changed = self.record.is_setting_changed(BLOCK, Some(found));
+            ensure!(!is_changed, "its public access block: {CHANGED_IN_TARGET}");
+            let change = SettingChange::put(BLOCK, ONLY_ACLS_BLOCKED.to_owned());
+            self.replace_unchanged(BLOCK, Some(found), change).await?;
         }
+        self.note_written(BLOCK).await?;
         self.report.note_once(format!("{} gets a public policy, as in the source", self.to))
     }
 

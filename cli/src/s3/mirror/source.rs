@@ -16,6 +16,7 @@ use super::directories::MinioDirectories;
 use crate::address::S3Address;
 use crate::connection::foreign_s3_client;
 use crate::connection::profile::Profile;
+use crate::connection::variables::secret_variable;
 use crate::connection::variables::variable;
 use crate::snapshot_client::buckets_without_links;
 
@@ -170,9 +171,9 @@ fn of_environment() -> Option<Profile> {
         admin: None,
         region: variable("SOURCE_REGION"),
         ca: None,
-        access_key: variable("SOURCE_ACCESS_KEY_ID")?,
-        secret_key: Secret(variable("SOURCE_SECRET_ACCESS_KEY")?),
-        session_token: variable("SOURCE_SESSION_TOKEN").map(Secret),
+        access_key: secret_variable("SOURCE_ACCESS_KEY_ID")?,
+        secret_key: Secret(secret_variable("SOURCE_SECRET_ACCESS_KEY")?),
+        session_token: secret_variable("SOURCE_SESSION_TOKEN").map(Secret),
     })
 }
 

@@ -23,7 +23,6 @@ use wire::om::{SnapshotKind, SnapshotSchedule};
 
 use super::restore_report::{KeyOutcome, RestoreFailure, RestoreReport};
 use super::selector::KeySelector;
-use super::when;
 use crate::address::{S3Address, parse_bucket};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, not_found, print_result, usage, write_out};
@@ -245,7 +244,12 @@ fn warn_if_full(listing: &SnapshotListing) {
 fn list_text(listing: &SnapshotListing) -> String {
     let rows = listing.snapshots.iter().map(|snapshot| {
         let links = snapshot.links.iter().map(|link| format!("s3://{link} ")).collect();
-        vec![snapshot.name.clone(), when(&snapshot.created), snapshot.kind.clone(), links]
+        vec![
+            snapshot.name.clone(),
+            crate::show::server_time(&snapshot.created),
+            snapshot.kind.clone(),
+            links,
+        ]
     });
     let summary = [
         ("schedule", schedule_text(listing.schedule)),

@@ -5,8 +5,8 @@ use anyhow::Context;
 use s3_client::{Element, S3Client};
 use serde_json::Value;
 
-use crate::provision::setting::json_items;
 use crate::s3::selector::KeySelector;
+use crate::setting::json_items;
 
 /// Returns a sentence for each obstacle, and for each setting that cannot be read.
 pub(super) async fn find(s3: &S3Client, selector: &KeySelector) -> Vec<String> {

@@ -13,7 +13,7 @@ use wire::om::LIFECYCLE;
 
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::bucket::config;
+use crate::bucket::config::{self, conditions};
 use crate::protocol::bucket_config::lifecycle::{self, ELEMENTS_MAX};
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult, Response, set};
@@ -40,7 +40,7 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
 
     let mut xml = XmlWriter::new();
     lifecycle::write(&lifecycle, &mut xml);
-    let mut response = response::xml(xml);
+    let mut response = conditions::with_etag(response::xml(xml), Some(&document));
     set_minimum_size_header(&lifecycle, &mut response);
     Ok(response)
 }

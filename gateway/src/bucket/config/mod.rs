@@ -10,10 +10,12 @@
 //! for a bucket without that configuration. Tools such as Terraform read all kinds on every
 //! refresh, and expect exactly AWS's error codes.
 
+pub(crate) mod conditions;
 pub(crate) mod cors;
 pub(crate) mod encryption;
 pub(crate) mod lifecycle;
 pub(crate) mod logging;
+pub(crate) mod mirror_record;
 pub(crate) mod object_lock;
 pub(crate) mod offline;
 pub(crate) mod ownership_controls;
@@ -134,11 +136,13 @@ pub(crate) async fn store(
     name: &'static ConfigKind,
     decide: impl Fn(&AuthorizedBucket) -> Result<Option<ByteBuf>, S3Error> + Send + Sync + 'static,
 ) -> Result<(), S3Error> {
+    conditions::prepare(context).await?;
     let task_context = context.clone();
     detached(async move {
         let command = |bucket: AuthorizedBucket, attempt| {
             let (task_context, decide) = (&task_context, &decide);
             async move {
+                conditions::check_document(task_context, &bucket, name).await?;
                 let (session, reference) = (task_context.om(attempt), &bucket.reference);
                 let Some(document) = decide(&bucket)? else {
                     let make = |context| DeleteBucketConfig {
@@ -181,9 +185,14 @@ pub(crate) async fn get(
     _: BodySource,
     kind: &XmlConfigKind,
 ) -> HandlerResult {
-    let mut response = Response::new(load(context, &kind.name, kind.missing).await?.into());
+    load(context, &kind.name, kind.missing).await.map(stored_xml)
+}
+
+/// Returns the response with an XML document as it is stored.
+pub(crate) fn stored_xml(document: Bytes) -> Response {
+    let mut response = Response::new(document.clone().into());
     response.headers_mut().insert(CONTENT_TYPE, APPLICATION_XML);
-    Ok(response)
+    conditions::with_etag(response, Some(&document))
 }
 
 /// Checks and stores a document of this kind.
@@ -230,5 +239,5 @@ pub(crate) async fn default(
     let mut xml = XmlWriter::of(root);
     xml.raw(content);
     xml.close(root);
-    Ok(response::xml(xml))
+    Ok(conditions::with_etag(response::xml(xml), None))
 }

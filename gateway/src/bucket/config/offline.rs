@@ -4,7 +4,8 @@
 use std::cell::Cell;
 
 use crate::bucket::config::{
-    XmlConfigKind, cors, encryption, ownership_controls, public_access_block, tagging, website,
+    XmlConfigKind, cors, encryption, ownership_controls, public_access_block, tagging, versioning,
+    website,
 };
 use crate::protocol::bucket_config::{lifecycle, notification, replication};
 use crate::protocol::error::S3Error;
@@ -58,6 +59,7 @@ fn normalize(root: &str, text: &[u8]) -> Result<Vec<u8>, S3Error> {
             xml::children(&given, ["ObjectLockEnabled", "Rule"])?;
             lock::write_configuration(&lock::read_configuration(&given)?)
         }
+        "VersioningConfiguration" => versioning::write(Some(versioning::read_status(text)?)),
         ownership_controls::ROOT => {
             ownership_controls::write(ownership_controls::read(&read(ELEMENTS_MAX)?)?)
         }

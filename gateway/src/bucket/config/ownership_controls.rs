@@ -13,7 +13,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::OWNERSHIP;
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::bucket::config;
+use crate::bucket::config::{self, conditions};
 use crate::protocol::error::S3Error;
 use crate::protocol::object::acl;
 use crate::protocol::response::{self, HandlerResult};
@@ -31,7 +31,8 @@ pub(crate) fn document(ownership: Option<Ownership>) -> ByteBuf {
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let ownership = bucket.rules.ownership.ok_or_else(|| config::not_set(&bucket, MISSING))?;
-    Ok(response::xml(write(ownership)))
+    let state = conditions::access_state(&bucket, &OWNERSHIP);
+    Ok(conditions::with_etag(response::xml(write(ownership)), state.as_deref()))
 }
 
 pub(super) fn write(ownership: Ownership) -> XmlWriter {

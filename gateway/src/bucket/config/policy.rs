@@ -16,7 +16,7 @@ use crate::access::permission::AuthorizedBucket;
 use crate::access::request::RequestContext;
 use crate::access::rules::{POLICY, decode_policy, encode_policy};
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::bucket::config;
+use crate::bucket::config::{self, conditions};
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult, Response};
 use crate::protocol::xml::XmlWriter;
@@ -29,14 +29,15 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// Responds with the policy as the client wrote it, except for principals that were renamed or
 /// deleted since.
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    let policy = decode_policy(&config::load(context, &POLICY, MISSING).await?);
+    let document = config::load(context, &POLICY, MISSING).await?;
+    let policy = decode_policy(&document);
     let _permit = acquire_permit(context).await?;
     let text =
         principals::shown(&policy, |request| context.gateway.om_outside_retry_loop().call(request))
             .await?;
     let mut response = Response::new(bytes::Bytes::from(text).into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
+    Ok(conditions::with_etag(response, Some(&document)))
 }
 
 /// Checks and stores a policy.

@@ -10,7 +10,7 @@ use wire::message_pack;
 use crate::access::request::RequestContext;
 use crate::access::rules::PUBLIC_ACCESS_BLOCK;
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::bucket::config;
+use crate::bucket::config::{self, conditions};
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlElement, XmlWriter};
@@ -27,7 +27,8 @@ pub(crate) fn document(block: Option<PublicAccessBlock>) -> ByteBuf {
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
     let block = bucket.rules.block.ok_or_else(|| config::not_set(&bucket, MISSING))?;
-    Ok(response::xml(write(block)))
+    let state = conditions::access_state(&bucket, &PUBLIC_ACCESS_BLOCK);
+    Ok(conditions::with_etag(response::xml(write(block)), state.as_deref()))
 }
 
 pub(super) fn write(block: PublicAccessBlock) -> XmlWriter {

@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering;
 use auth::Action;
 use bytes::Bytes;
 use http::StatusCode;
-use http::header::CONTENT_TYPE;
 use serde_bytes::ByteBuf;
 use wire::om::{
     ConfigKind, GetTarget, NOTIFICATION, REPLICATION, RuleAuthor, SetBucketRules,
@@ -25,11 +24,11 @@ use crate::access::gateway::Gateway;
 use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::bucket::config::{self, DOCUMENT_BYTES_MAX};
+use crate::bucket::config::{self, DOCUMENT_BYTES_MAX, conditions};
 use crate::protocol::bucket_config::notification::{self, ParsedRule};
 use crate::protocol::bucket_config::replication;
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, APPLICATION_XML, HandlerResult, Response};
+use crate::protocol::response::{self, HandlerResult};
 use crate::protocol::xml::{self, XML_BYTES_MAX};
 
 const NO_REPLICATION: (&str, &str) =
@@ -43,12 +42,6 @@ const REPLICATION_ACTIONS: [Action; 5] = [
     Action::GetObjectLegalHold,
 ];
 
-fn xml_response(document: Bytes) -> Response {
-    let mut response = Response::new(document.into());
-    response.headers_mut().insert(CONTENT_TYPE, APPLICATION_XML);
-    response
-}
-
 /// GetBucketNotificationConfiguration. The document is empty if there are no rules.
 pub(crate) async fn get_notification(
     context: &Arc<RequestContext>,
@@ -58,7 +51,7 @@ pub(crate) async fn get_notification(
         Err(error) if error.code.is_empty() => {
             config::default(context, body, notification::ROOT, "").await
         }
-        document => document.map(xml_response),
+        document => document.map(config::stored_xml),
     }
 }
 
@@ -156,7 +149,7 @@ fn author_of(
 }
 
 pub(crate) async fn get_replication(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
-    config::load(context, &REPLICATION, NO_REPLICATION).await.map(xml_response)
+    config::load(context, &REPLICATION, NO_REPLICATION).await.map(config::stored_xml)
 }
 
 pub(crate) async fn put_replication(
@@ -256,6 +249,7 @@ async fn store(
                 context.authorizer().authorize_prefix(*action, prefix, &bucket)?;
                 tokio::task::yield_now().await;
             }
+            conditions::check_document(context, &bucket, kind).await?;
             // This also works before an upgrade is finalized.
             if document.is_none() && !bucket.info.settings.documents.contains(kind) {
                 return Ok(());

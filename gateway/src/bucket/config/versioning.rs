@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use rpc::service::CallError;
 use wire::object::version_id::VersionIdKey;
 use wire::om::{BUCKET_CREATED_HEADER, REPLICATION, SetBucketVersioning};
 
-use crate::access::permission::AuthorizedBucket;
+use crate::access::permission::{AttemptError, AuthorizedBucket};
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{BodySource, read_to_end};
+use crate::bucket::config::conditions;
 use crate::protocol::error::S3Error;
 use crate::protocol::minio_extensions;
 use crate::protocol::response::{self, HandlerResult};
@@ -18,15 +18,20 @@ use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
 /// Returns whether versioning is enabled or suspended. The status is omitted if it was never set.
 pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> HandlerResult {
     let bucket = context.fresh_bucket().await?;
-    let mut xml = XmlWriter::of("VersioningConfiguration");
-    if let Some(versioning) = bucket.info.settings.versioning {
-        xml.text("Status", if versioning.is_enabled { "Enabled" } else { "Suspended" });
-    }
-    xml.close("VersioningConfiguration");
-
-    let mut response = response::xml(xml);
+    let xml = write(bucket.info.settings.versioning.map(|versioning| versioning.is_enabled));
+    let state = conditions::versioning_state(&bucket.info);
+    let mut response = conditions::with_etag(response::xml(xml), state.as_deref());
     response.headers_mut().insert(BUCKET_CREATED_HEADER, bucket.info.created_ms.into());
     Ok(response)
+}
+
+pub(super) fn write(is_enabled: Option<bool>) -> XmlWriter {
+    let mut xml = XmlWriter::of("VersioningConfiguration");
+    if let Some(is_enabled) = is_enabled {
+        xml.text("Status", if is_enabled { "Enabled" } else { "Suspended" });
+    }
+    xml.close("VersioningConfiguration");
+    xml
 }
 
 /// Enables or suspends versioning.
@@ -36,21 +41,26 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     let is_enabled = read_status(&body)?;
 
     let id_key = VersionIdKey::random();
+    conditions::prepare(context).await?;
     let task_context = context.clone();
     detached(async move {
         let command = |bucket: AuthorizedBucket, attempt| {
             let task_context = &task_context;
             async move {
+                conditions::check(
+                    task_context,
+                    conditions::versioning_state(&bucket.info).as_deref(),
+                )?;
                 let make = |context| SetBucketVersioning {
                     context,
                     bucket: bucket.reference.clone(),
                     is_enabled,
                     id_key,
                 };
-                task_context.om(attempt).command(make).await
+                Ok(task_context.om(attempt).command(make).await?)
             }
         };
-        task_context.with_bucket::<_, CallError, _>(command).await
+        task_context.with_bucket::<_, AttemptError, _>(command).await
     })
     .await
     .map_err(|error| match error.code {
@@ -72,7 +82,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     Ok(response::empty(StatusCode::OK))
 }
 
-fn read_status(body: &[u8]) -> Result<bool, S3Error> {
+pub(super) fn read_status(body: &[u8]) -> Result<bool, S3Error> {
     let root = xml::read(body, "VersioningConfiguration", ELEMENTS_MAX)?;
     minio_extensions::reject_in_versioning(&root)?;
     root.allow_only(&["Status", "MfaDelete", "MFADelete", "ExcludedPrefixes", "ExcludeFolders"])?;

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 use wire::clock::UnixMs;
 use wire::object::lifecycle::{
     Day, Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, RuleDue,
@@ -405,43 +404,14 @@ fn check_steps(
     }
 }
 
-/// Reads a file with rules: the XML of S3, or the JSON that `aws s3api` takes and prints.
+/// Reads the XML of rules without a server.
 ///
 /// # Errors
 /// The message that the server would return for the same rules.
-pub fn read_file(text: &[u8]) -> Result<Lifecycle, String> {
-    let root = match serde_json::from_slice(text) {
-        Ok(Value::Object(mut fields)) => {
-            fields.remove("TransitionDefaultMinimumObjectSize");
-            of_json("LifecycleConfiguration", &Value::Object(fields))
-                .pop()
-                .ok_or_else(|| S3Error::malformed_xml("the file has no Rules"))
-        }
-        _ => xml::read(text, "LifecycleConfiguration", ELEMENTS_MAX),
-    };
+pub fn read_document(text: &str) -> Result<Lifecycle, String> {
+    let root = xml::read(text.as_bytes(), "LifecycleConfiguration", ELEMENTS_MAX);
     let read = root.and_then(|root| read(&root, || "rule without ID".to_owned()));
     read.map_err(|error| format!("{}: {}", error.code, error.message))
-}
-
-/// Returns the elements that stand for a field in the JSON of `aws s3api`. It has the plural of
-/// S3's names for lists.
-fn of_json(name: &str, value: &Value) -> Vec<XmlElement> {
-    let element = XmlElement { name: name.to_owned(), ..XmlElement::default() };
-    let text = |text: String| vec![XmlElement { text, ..element.clone() }];
-    match value {
-        // Nothing may have such a child.
-        Value::Null => vec![XmlElement { children: vec![XmlElement::default()], ..element }],
-        Value::String(value) => text(value.clone()),
-        Value::Bool(_) | Value::Number(_) => text(value.to_string()),
-        Value::Array(items) => {
-            let name = name.strip_suffix('s').unwrap_or(name);
-            items.iter().flat_map(|item| of_json(name, item)).collect()
-        }
-        Value::Object(fields) => {
-            let children = fields.iter().flat_map(|(name, value)| of_json(name, value)).collect();
-            vec![XmlElement { children, ..element }]
-        }
-    }
 }
 
 /// Writes a `LifecycleConfiguration` element in the form in which it came.
@@ -706,23 +676,6 @@ mod tests {
         ] {
             let response = parsed(&format!("<Rule><Filter/>{ENABLED}{actions}</Rule>"));
             assert_eq!(response.err().map(|error| error.code), code, "{actions}");
-        }
-    }
-
-    #[test]
-    fn files_have_the_forms_that_people_have() {
-        let json = br#"{"Rules": [{"ID": "a", "Status": "Enabled", "Expiration": {"Days": 3},
-            "Filter": {"And": {"Prefix": "p", "Tags": [{"Key": "k", "Value": "v"}]}}}],
-            "TransitionDefaultMinimumObjectSize": "all_storage_classes_128K"}"#;
-        let xml = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Expiration>\
-                   <Days>3</Days></Expiration><Filter><And><Prefix>p</Prefix><Tag><Key>k</Key>\
-                   <Value>v</Value></Tag></And></Filter></Rule></LifecycleConfiguration>";
-
-        let rules = read_file(json).unwrap();
-        assert_eq!(rules.rules[0].filter.tags.len(), 1);
-        assert_eq!(read_file(xml.as_bytes()), Ok(rules));
-        for bad in ["", "[]", "{}", r#"{"Rules": [{"ID": "a"}]}"#, r#"{"Rule": 1}"#] {
-            assert!(read_file(bad.as_bytes()).unwrap_err().starts_with("MalformedXML"), "{bad}");
         }
     }
 

@@ -70,7 +70,7 @@ const SIGNED_SUBRESOURCES: [&str; 35] = [
 ];
 
 /// Sub-resources that are newer than SigV2, so no client signs them with it.
-const UNCOVERED_SUBRESOURCES: [&str; 23] = [
+const UNCOVERED_SUBRESOURCES: [&str; 24] = [
     "attributes",
     "changes",
     "default-storage-class",
@@ -79,6 +79,7 @@ const UNCOVERED_SUBRESOURCES: [&str; 23] = [
     "legal-hold",
     "metadataConfiguration",
     "metadataTable",
+    "mirrorRecord",
     "ownershipControls",
     "policyStatus",
     "publicAccessBlock",

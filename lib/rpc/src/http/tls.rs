@@ -23,7 +23,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -37,7 +37,7 @@ use platform::task;
 use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::{Acceptor, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::TLS13;
@@ -380,7 +380,7 @@ fn file_stats(files: &TlsFiles) -> FileStats {
 
 fn load(files: &TlsFiles) -> Result<TlsConfigs, TlsError> {
     let certificates = certificates(&files.certificate)?;
-    let key = PrivateKeyDer::from_pem_file(&files.key)
+    let key = PrivateKeyDer::from_pem_slice(read_pem(&files.key)?.as_bytes())
         .map_err(|source| TlsError::Unreadable { path: files.key.clone(), source })?;
     configure((&files.certificate, certificates), key, None)
 }
@@ -436,12 +436,19 @@ fn configure(
     Ok(TlsConfigs { server: Arc::new(server), client: Some(Arc::new(client)), certificates })
 }
 
-fn certificates(path: &PathBuf) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let unreadable = |source| TlsError::Unreadable { path: path.clone(), source };
-    let found = CertificateDer::pem_file_iter(path).map_err(unreadable)?;
+fn read_pem(path: &Path) -> Result<String, TlsError> {
+    let unreadable =
+        |error| TlsError::Unreadable { path: path.to_owned(), source: pem::Error::Io(error) };
+    platform::user_file::read(path).map_err(unreadable)
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let unreadable = |source| TlsError::Unreadable { path: path.to_owned(), source };
+    let text = read_pem(path)?;
+    let found = CertificateDer::pem_slice_iter(text.as_bytes());
     let found: Vec<_> = found.collect::<Result<_, _>>().map_err(unreadable)?;
     if found.is_empty() {
-        return Err(TlsError::Empty(path.clone()));
+        return Err(TlsError::Empty(path.to_owned()));
     }
     Ok(found)
 }

@@ -22,6 +22,7 @@ mod multipart;
 mod operations;
 pub mod operator;
 mod policy;
+mod provisioning;
 mod rejection;
 mod route;
 pub mod segments;
@@ -46,6 +47,7 @@ pub use listing::*;
 pub use multipart::*;
 pub use operations::*;
 pub use policy::*;
+pub use provisioning::*;
 pub use rejection::*;
 pub use route::*;
 pub use session::*;
@@ -194,6 +196,8 @@ service_calls! {
     once NoteAlerts => (),
     read ListJoinTokens => JoinTokens,
     change PutJoinTokens => (),
+    read ListProvisioning => ProvisioningRecords,
+    change RecordProvisioning => (),
 
     write RenameKey => KeyCommitted,
     write ChangeSnapshots => Option<SnapshotInfo>,

@@ -148,6 +148,8 @@ impl OmRequest {
             | Self::NoteAlerts(_)
             | Self::ListJoinTokens(_)
             | Self::PutJoinTokens(_)
+            | Self::ListProvisioning(_)
+            | Self::RecordProvisioning(_)
             | Self::ListOmGroups(_)
             | Self::ProbeOmGroup(_)
             | Self::ChangeOmGroups(_)

@@ -10,6 +10,7 @@
 
 pub(crate) mod deletion_guard;
 pub(crate) mod operations;
+mod provisioning;
 pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod time;

@@ -76,6 +76,8 @@ pub(crate) const META_RATE_LIMITS: &[u8] = b"rate_limits";
 pub(crate) const META_ALERTS: &[u8] = b"alerts";
 /// The [`JoinTokens`](wire::om::JoinTokens).
 pub(crate) const META_JOIN_TOKENS: &[u8] = b"join_tokens";
+/// Holds the [`wire::om::ProvisioningRecords`].
+pub(crate) const META_PROVISIONING: &[u8] = b"provisioning";
 /// A `RootKeyRow`.
 pub(crate) const META_ROOT_KEY: &[u8] = b"root_key";
 

@@ -483,7 +483,15 @@ fn all_commands() -> Vec<Command> {
     let root_key = SetRootKey { replaces: Some(0), row, key: None }.into();
     let work = Some(work_row_key(1, 1 << 40, 0).to_vec().into());
     let postpone = PostponeDeletion { blocks: vec![ByteBuf::from([0xff; 12])], work }.into();
-    [commands(), of_journal, last, of_snapshots, vec![root_key, postpone]].concat()
+    let provisioning = wire::om::RecordProvisioning {
+        file: "root/team".into(),
+        content: Some(1 << 40),
+        declared: vec![1, 2],
+        withdrawn: vec![2],
+        conflicts: Some(vec!["It is taken.".into()]),
+    };
+    let newest = vec![root_key, postpone, provisioning.into()];
+    [commands(), of_journal, last, of_snapshots, newest].concat()
 }
 
 /// Returns [`all_commands`], and those of a store with several OM groups.

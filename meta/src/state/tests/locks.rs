@@ -166,6 +166,7 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         .into(),
         RetainAccessKeys { access_keys: Vec::new() }.into(),
         PostponeDeletion::default().into(),
+        wire::om::RecordProvisioning::default().into(),
         SetRootKey {
             replaces: None,
             row: RootKeyRow { access_key: "AK".into(), generation: 1, former: Vec::new() },

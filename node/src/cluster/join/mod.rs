@@ -57,6 +57,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use platform::fs;
+use platform::user_file;
 use wire::cluster::join::{Fingerprint, JoinToken};
 use wire::host::HostPort;
 
@@ -100,9 +101,11 @@ pub struct JoinOptions {
 impl JoinOptions {
     fn read_secret(&self) -> anyhow::Result<Option<String>> {
         // The name is not shown, because it may be a token that was given to the wrong flag.
-        let read = |file| fs::read_to_string(file).context("read the file of --join-file");
+        let read = |file| user_file::read(file).context("read the file of --join-file");
         let of_file = self.secret_file.as_deref().map(read).transpose()?;
-        Ok(of_file.or(self.secret.clone().map(|it| it.0)).map(|text| text.trim().to_owned()))
+        Ok(of_file
+            .or(self.secret.clone().map(|it| it.0))
+            .map(|it| user_file::trim_secret(&it).to_owned()))
     }
 
     fn token(&self) -> Option<JoinToken> {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use jiff::Timestamp;
 use wire::clock::UnixMs;
 use wire::cluster::recovery::LogPosition;
 
@@ -14,10 +13,7 @@ use crate::config::Group;
 const LISTED_MAX: usize = 100;
 
 fn time_text(time_ms: Option<UnixMs>) -> String {
-    let time = time_ms.and_then(|ms| Timestamp::from_millisecond(ms.try_into().ok()?).ok());
-    time.map_or("an unknown time".to_owned(), |time| {
-        time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
-    })
+    time_ms.map_or("an unknown time".to_owned(), admin_api::time_text)
 }
 
 fn list<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {

@@ -471,6 +471,7 @@ async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResu
         expires_ms,
         service_account,
         is_disabled,
+        is_replacement,
     } = request;
     if let Some(policy) = service_account.as_ref().and_then(|it| it.policy.as_ref()) {
         Policy::parse_stored(policy, om::PolicyDialect::MinioOnly)
@@ -480,14 +481,15 @@ async fn import_key(context: &AdminContext, request: ImportAccessKey) -> ApiResu
     let is_service_account = service_account.is_some();
     let secret = KeySecret::Plain(secret_key);
     let add = KeyEdit::Add { access_key: access_key.clone(), secret, expires_ms, service_account };
-    let mut key_edits = vec![add];
+    let delete = is_replacement.then(|| KeyEdit::Delete { access_key: access_key.clone() });
+    let mut key_edits = Vec::from_iter(delete.into_iter().chain([add]));
     if is_disabled {
         key_edits.push(KeyEdit::SetActive { access_key, is_active: false });
     }
 
     // OM applies all edits of one call atomically.
     let account = account_of(context, &account).await?;
-    if is_service_account && user.is_empty() {
+    if (is_service_account || is_replacement) && user.is_empty() {
         let edits = key_edits.into_iter().map(AccountEdit::Key).collect();
         return edit_account(context, account, edits).await;
     }

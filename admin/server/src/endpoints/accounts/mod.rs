@@ -2,4 +2,5 @@
 
 pub(crate) mod encryption;
 pub(crate) mod iam;
+pub(crate) mod provisioning;
 pub(crate) mod rate_limit;

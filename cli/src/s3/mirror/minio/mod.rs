@@ -239,6 +239,7 @@ impl<'a> IamImport<'a> {
             let (user, expires_ms) = (user.unwrap_or_default().to_owned(), key.expires_ms);
             let service_account = key.service_account.clone();
             let import = ImportAccessKey {
+                is_replacement: false,
                 account: None,
                 user,
                 access_key,

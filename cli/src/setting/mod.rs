@@ -7,12 +7,15 @@
 //!
 //! The schedule of snapshots is not S3's. Its value is a table with `every` and `keep`, or false.
 
-use anyhow::{Context, anyhow, bail};
+pub(crate) mod file;
+
+use anyhow::{Context, anyhow, bail, ensure};
 use auth::Policy;
+use http::HeaderMap;
 use node::config::Span;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
-use s3_client::S3Client;
+use s3_client::{S3Client, SettingChange};
 use serde::Deserialize;
 use toml::{Table, Value};
 use wire::names::BucketName;
@@ -67,6 +70,9 @@ const BOOLEAN_ELEMENTS: [&str; 7] = [
 const OPTIONAL_STRUCTURES: [&str; 6] =
     ["And", "Condition", "Filter", "Redirect", "S3Key", "TagSet"];
 
+/// Texts that may be empty.
+const OPTIONAL_TEXTS: [&str; 6] = ["ID", "Id", "KeyPrefixEquals", "Prefix", "Suffix", "Value"];
+
 /// A kind of setting.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Setting {
@@ -75,9 +81,10 @@ pub(crate) struct Setting {
     /// Its name in a request.
     query: &'static str,
     /// The root element of its document.
-    root: &'static str,
-    /// Whether `--prune` removes it. The others protect data, or cannot be removed.
-    pub(super) is_pruned: bool,
+    pub(crate) root: &'static str,
+    /// Whether `--prune` removes it, or an apply of a file that no longer declares it. The
+    /// others protect data, or cannot be removed.
+    pub(crate) is_pruned: bool,
 }
 
 const fn kept(field: &'static str, query: &'static str, root: &'static str) -> Setting {
@@ -94,6 +101,7 @@ pub(crate) const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
 pub(crate) const POLICY: &str = "policy";
 pub(crate) const OWNERSHIP: &str = "ownership_controls";
 pub(crate) const TAGS: &str = "tags";
+pub(crate) const LIFECYCLE: &str = "lifecycle";
 pub(crate) const NOTIFICATION: &str = "notification";
 pub(crate) const REPLICATION: &str = "replication";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
@@ -108,7 +116,7 @@ pub(crate) static SETTINGS: [Setting; 13] = [
     kept(PUBLIC_ACCESS_BLOCK, "publicAccessBlock", "PublicAccessBlockConfiguration"),
     kept(SNAPSHOTS, "snapshots", ""),
     pruned(TAGS, "tagging", "Tagging"),
-    pruned("lifecycle", "lifecycle", "LifecycleConfiguration"),
+    pruned(LIFECYCLE, "lifecycle", "LifecycleConfiguration"),
     pruned("cors", "cors", "CORSConfiguration"),
     pruned("website", "website", "WebsiteConfiguration"),
     pruned(NOTIFICATION, "notification", "NotificationConfiguration"),
@@ -117,6 +125,11 @@ pub(crate) static SETTINGS: [Setting; 13] = [
 ];
 
 impl Setting {
+    /// Returns the setting with this name in the file.
+    pub(crate) fn named(field: &str) -> &'static Self {
+        SETTINGS.iter().find(|setting| setting.field == field).expect("callers name a setting")
+    }
+
     /// Checks a declared value, and returns it as [`Self::read`] would after it was written.
     pub(crate) fn normalize(&self, bucket: &BucketName, given: Value) -> anyhow::Result<Value> {
         let normalized = |text: &str| {
@@ -136,8 +149,16 @@ impl Setting {
                     .map_err(|error| anyhow!(error.with_details()))?;
                 Ok(text.into())
             }
-            (_, Value::String(text)) => of_xml(&normalized(text.trim())?),
-            _ => of_xml(&normalized(&self.document(&given))?),
+            _ => of_xml(&normalized(&self.xml_of(&given)?)?),
+        }
+    }
+
+    /// Returns the XML of a document that is given as XML or as a table of its elements.
+    pub(crate) fn xml_of(&self, given: &Value) -> anyhow::Result<String> {
+        match given {
+            Value::String(text) => Ok(text.trim().to_owned()),
+            Value::Table(_) => check_types("", self.root, given).map(|()| to_xml(self.root, given)),
+            _ => bail!("write a table or XML"),
         }
     }
 
@@ -153,65 +174,109 @@ impl Setting {
             return Ok(listing.and_then(|listing| listing.schedule).map(schedule_value));
         }
 
-        let text = match s3.get_document(bucket.as_str(), None, self.query).await {
-            // A bucket without these two settings behaves as if it had the following values.
+        match s3.get_document(bucket.as_str(), None, self.query).await {
             Err(error) if error.is_not_found() && error.kind() != "NoSuchBucket" => {
-                let open = match self.field {
-                    PUBLIC_ACCESS_BLOCK => Table::new(),
-                    OWNERSHIP => toml::toml! { Rule = { ObjectOwnership = "ObjectWriter" } },
-                    _ => return Ok(None),
-                };
-                return self.normalize(bucket, open.into()).map(Some);
+                self.default_value(bucket)
             }
-            text => text.with_context(|| format!("read the {} of bucket {bucket}", self.field))?,
-        };
+            text => self.value_of(
+                &text.with_context(|| format!("read the {} of bucket {bucket}", self.field))?,
+            ),
+        }
+    }
 
+    /// Returns the value that a bucket without this document behaves as if it had.
+    fn default_value(&self, bucket: &BucketName) -> anyhow::Result<Option<Value>> {
+        let open = match self.field {
+            PUBLIC_ACCESS_BLOCK => Table::new(),
+            OWNERSHIP => toml::toml! { Rule = { ObjectOwnership = "ObjectWriter" } },
+            _ => return Ok(None),
+        };
+        self.normalize(bucket, open.into()).map(Some)
+    }
+
+    /// Returns the value of a document that a server has sent.
+    pub(crate) fn value_of(&self, text: &str) -> anyhow::Result<Option<Value>> {
         Ok(match self.field {
             POLICY => Some(text.into()),
             VERSIONING => {
-                of_xml(&text)?.get("Status").map(|status| (text_of(status) == "Enabled").into())
+                of_xml(text)?.get("Status").map(|status| (text_of(status) == "Enabled").into())
             }
             TAGS => {
-                let root = of_xml(&text)?;
+                let root = of_xml(text)?;
                 let tags = root.get("TagSet").and_then(|set| set.get("Tag")).map(items);
                 let pair = |tag: &Value| {
                     Some((text_of(tag.get("Key")?), text_of(tag.get("Value")?).into()))
                 };
                 Some(Value::Table(tags.into_iter().flatten().filter_map(pair).collect()))
             }
-            NOTIFICATION => Some(of_xml(&text)?).filter(|rules| !Self::is_unset(rules)),
-            _ => Some(of_xml(&text)?),
+            NOTIFICATION => Some(of_xml(text)?).filter(|rules| !Self::is_unset(rules)),
+            _ => Some(of_xml(text)?),
         })
     }
 
     /// Returns whether a value means the same as no value, as `versioning = false` does.
-    pub(super) fn is_unset(value: &Value) -> bool {
+    pub(crate) fn is_unset(value: &Value) -> bool {
         value.as_bool() == Some(false) || value.as_table().is_some_and(Table::is_empty)
     }
 
-    /// Writes a value, or deletes the setting.
+    /// Writes a value, or deletes the setting, whatever it is now.
     pub(crate) async fn write(
         &self,
         s3: &S3Client,
         bucket: &BucketName,
         value: Option<&Value>,
     ) -> anyhow::Result<()> {
-        let (bucket, query) = (bucket.as_str(), self.query);
-        // S3 removes notification rules by an empty document.
-        let empty = (self.field == NOTIFICATION).then(|| Table::new().into());
-        let written = match value.or(empty.as_ref()) {
-            _ if self.field == SNAPSHOTS => {
+        self.write_with(s3, bucket, value, HeaderMap::new()).await
+    }
+
+    /// Like [`Self::write`], with further request headers.
+    pub(crate) async fn write_with(
+        &self,
+        s3: &S3Client,
+        bucket: &BucketName,
+        value: Option<&Value>,
+        headers: HeaderMap,
+    ) -> anyhow::Result<()> {
+        let bucket = bucket.as_str();
+        let written = match self.field {
+            SNAPSHOTS => {
                 let schedule = value.map_or(Ok(None), schedule_of)?;
                 SnapshotClient { s3, bucket }.set_schedule(schedule).await
             }
-            Some(value) => s3.put_setting(bucket, query, self.document(value)).await,
-            None => s3.delete_document(bucket, query).await,
+            _ => s3.write_setting(bucket, self.query, &self.change_to(value), headers).await,
         };
         written.with_context(|| format!("write the {}", self.field))
     }
 
+    /// Replaces the current value by what `change` makes of it, without undoing a concurrent change.
+    pub(crate) async fn update(
+        &self,
+        s3: &S3Client,
+        bucket: &BucketName,
+        mut change: impl FnMut(Option<Value>) -> anyhow::Result<Option<Value>>,
+    ) -> anyhow::Result<()> {
+        if self.field == SNAPSHOTS {
+            return self.write(s3, bucket, change(self.read(s3, bucket).await?)?.as_ref()).await;
+        }
+
+        let decide = async |text: Option<String>| {
+            let old = text.map_or_else(|| self.default_value(bucket), |it| self.value_of(&it))?;
+            let new = change(old.clone())?;
+            anyhow::Ok(if new == old { SettingChange::Keep } else { self.change_to(new.as_ref()) })
+        };
+        let updated = s3.update_setting(bucket.as_str(), self.query, decide).await;
+        updated.with_context(|| format!("write the {}", self.field))
+    }
+
+    fn change_to(&self, value: Option<&Value>) -> SettingChange {
+        // S3 removes notification rules by an empty document.
+        let empty = (self.field == NOTIFICATION).then(|| Table::new().into());
+        let put = |value| SettingChange::put(self.query, self.document(value));
+        value.or(empty.as_ref()).map_or(SettingChange::Delete, put)
+    }
+
     /// Returns a value in one line. Values that mean the same have the same line.
-    pub(super) fn line(&self, value: &Value) -> String {
+    pub(crate) fn line(&self, value: &Value) -> String {
         match (self.field, value) {
             (POLICY, Value::String(text)) => format!("{POLICY} = {}", compact_json(text)),
             _ => format!("{} = {value}", self.field),
@@ -262,7 +327,7 @@ fn schedule_value(schedule: SnapshotSchedule) -> Value {
 }
 
 /// Returns the JSON of a policy that is given as text or as a table.
-pub(super) fn policy_text(given: Value) -> anyhow::Result<String> {
+pub(crate) fn policy_text(given: Value) -> anyhow::Result<String> {
     match given {
         Value::String(text) => Ok(text),
         Value::Table(table) => Ok(serde_json::to_string(&table)?),
@@ -271,7 +336,7 @@ pub(super) fn policy_text(given: Value) -> anyhow::Result<String> {
 }
 
 /// Returns JSON without blanks and with sorted keys.
-pub(super) fn compact_json(text: &str) -> String {
+pub(crate) fn compact_json(text: &str) -> String {
     let json = serde_json::from_str::<serde_json::Value>(text);
     json.map_or_else(|_| text.to_owned(), |json| json.to_string())
 }
@@ -292,6 +357,23 @@ pub(crate) fn json_items(value: serde_json::Value) -> Vec<serde_json::Value> {
         serde_json::Value::Array(items) => items,
         item => vec![item],
     }
+}
+
+/// Rejects the values that would become valid XML with another meaning. For example, `Prefix = []`
+/// would become no prefix at all. The gateway's parser rejects the other wrong types.
+fn check_types(parent: &str, name: &str, value: &Value) -> anyhow::Result<()> {
+    if let Value::Array(all) = value {
+        // The aws cli has a list for the single rule of some settings.
+        ensure!(is_list(parent, name) || name == "Rule", "{name} must not be a list");
+        ensure!(!all.iter().any(Value::is_array), "{name} must not be a list of lists");
+        return all.iter().try_for_each(|item| check_types(parent, name, item));
+    }
+
+    let is_text = value.is_str() || value.is_integer();
+    ensure!(is_text || !OPTIONAL_TEXTS.contains(&name), "{name} must be a string");
+    ensure!(value.is_table() || !OPTIONAL_STRUCTURES.contains(&name), "{name} must have fields");
+    let mut children = value.as_table().into_iter().flatten();
+    children.try_for_each(|(child, value)| check_types(name, child, value))
 }
 
 /// Returns an element with a value, or one for each item of an array.

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use platform::user_file;
 use wire::om::Secret;
 
 use crate::connection::variables::secret_variable;
+use crate::output::usage;
 
 /// Returns the text of a file.
 pub(crate) fn read_file(file: &Path) -> anyhow::Result<String> {
@@ -25,11 +26,9 @@ pub(crate) fn read_file_or_input(file: &Path) -> anyhow::Result<String> {
 pub(crate) fn secret_of_file(file: &Path) -> anyhow::Result<Secret> {
     let text = read_file_or_input(file)?;
     let secret = user_file::trim_secret(&text);
-    ensure!(
-        !secret.is_empty() && !secret.contains(['\r', '\n']),
-        "the secret in {} must be exactly one line",
-        file.display()
-    );
+    if secret.is_empty() || secret.contains(['\r', '\n']) {
+        return Err(usage(format!("the secret in {} must be exactly one line", file.display())));
+    }
     Ok(Secret(secret.to_owned()))
 }
 

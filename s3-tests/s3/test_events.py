@@ -728,5 +728,5 @@ def test_a_target_and_its_rules_are_provisioned(site, s3, make_webhook, tmp_path
 
     # The hidden path stands for the stored one.
     section = exported.split(f"[targets.{name}]")[1].split("\n[")[0]
-    (tmp_path / "exported.toml").write_text(f"[targets.{name}]{section}")
+    (tmp_path / "exported.toml").write_text(f'name = "{name}"\n[targets.{name}]{section}')
     assert provision("apply", "exported.toml") == "Nothing to do.\n"

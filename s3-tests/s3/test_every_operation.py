@@ -31,7 +31,6 @@ NOT_BUILT = (501, "NotImplemented")
 # Rows of the gateway's table that boto3 does not send as S3's operations. A preflight request needs
 # no permission, a watch is in test_events.py, and the other two have their own tests below.
 NOT_IN_MODEL = {"IdentityServices", "PostObject", "PreflightRequest", "WatchChanges"}
-NOT_IN_MODEL |= {"GetMirrorRecord", "PutMirrorRecord"}
 # These are in test_minio_events.py.
 NOT_IN_MODEL |= {"ListenBucketNotification", "ListenNotification"}
 # The operations on snapshots in an order in which all succeed, each with the action that it needs,

@@ -262,7 +262,13 @@ impl Setting {
         let decide = async |text: Option<String>| {
             let old = text.map_or_else(|| self.default_value(bucket), |it| self.value_of(&it))?;
             let new = change(old.clone())?;
-            anyhow::Ok(if new == old { SettingChange::Keep } else { self.change_to(new.as_ref()) })
+            // Storing these again renews their author, and has replication compare the target.
+            let has_effect = new.is_some() && [NOTIFICATION, REPLICATION].contains(&self.field);
+            anyhow::Ok(if new == old && !has_effect {
+                SettingChange::Keep
+            } else {
+                self.change_to(new.as_ref())
+            })
         };
         let updated = s3.update_setting(bucket.as_str(), self.query, decide).await;
         updated.with_context(|| format!("write the {}", self.field))

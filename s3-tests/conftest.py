@@ -21,7 +21,7 @@ from harness.joining import Node
 from harness.raw import Raw
 from harness.targets import Webhook
 
-pytest_plugins = ["harness.browser", "harness.minio"]
+pytest_plugins = ["harness.browser", "harness.minio", "harness.minio_volumes"]
 
 # botocore's service models consist of many long-lived objects, which the garbage collector would
 # otherwise scan very often.

@@ -25,11 +25,12 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use admin_api::{AccessKey, Client, ClientKey};
 use anyhow::Context;
 use clap::Args;
-use http_client::{CertificatePin, ClientTls, Endpoint, TrustStore, system_authorities};
+use http_client::{Authorities, CertificatePin, ClientTls, Endpoint, Proxy};
 use node::Endpoints;
 use node::config::Config;
 use node::identity::{ClusterIdentity, Credentials};
@@ -52,6 +53,9 @@ const DATA_DIR_DEFAULT: &str = "./ferrozone-data";
 /// Connections to S3 of one command. Twice the number of concurrent copies, because a large file
 /// sends several parts at once.
 pub(crate) const S3_CONNECTIONS: usize = 16;
+
+/// How long a request is repeated while its server asks clients to slow down.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The heading of the common options in the help.
 pub(crate) const HEADING: &str = "Connection options";
@@ -528,7 +532,8 @@ impl Server {
             }
             None => ClientKey::Access(self.access_key(url)?),
         };
-        Ok(Client::new(address, self.tls(url)?, key))
+        let proxy = self.proxy(&address);
+        Ok(Client::new(address, self.tls(url)?, key).with_proxy(proxy))
     }
 
     /// Gives a new fingerprint to the saved profiles that know this server by its old one.
@@ -577,12 +582,21 @@ impl Server {
 
     /// Returns the settings for S3 at `url`, without credentials.
     pub(crate) fn unsigned_s3_config(&self, url: &str) -> anyhow::Result<s3_client::Config> {
+        let endpoint = parse_url(url)?;
         Ok(s3_client::Config {
             tls: self.tls(url)?,
+            proxy: self.proxy(&endpoint),
             region: self.region(),
+            is_virtual_hosted: self.profile.as_ref().is_some_and(|it| it.is_virtual_hosted),
             connections: S3_CONNECTIONS,
-            ..s3_client::Config::new(parse_url(url)?)
+            patience: PATIENCE,
+            ..s3_client::Config::new(endpoint)
         })
+    }
+
+    /// A command that has the files of a node runs on it, and reaches its cluster as the node does.
+    fn proxy(&self, endpoint: &Endpoint) -> Option<Proxy> {
+        Proxy::of_environment(endpoint).filter(|_| self.files.is_none())
     }
 
     /// Returns the credentials for S3 at `url`.
@@ -643,22 +657,20 @@ impl Server {
             return Ok(Some(CertificatePin::Authority(fingerprint).into_tls(None, None)));
         }
 
-        let authority = (self.ca.clone())
-            .or_else(|| path_variable("AWS_CA_BUNDLE"))
-            .or_else(system_authorities);
+        let file = self.ca.clone().or_else(|| path_variable("AWS_CA_BUNDLE"));
+        let authorities = Authorities::open(file.as_deref());
 
         // The files say at which address the server listens, but its certificate is for a name.
         let own = self.own_certificate(url).and_then(|file| tls::OwnCertificate::read(file).ok());
-        let name = match &own {
-            Some(own) => own.name(address.host()),
-            None => address.host().to_owned(),
-        };
-
+        let name = own.as_ref().map(|own| own.name(address.host()));
         if let Some(own) = own.filter(|_| self.ca.is_none()) {
-            return Ok(Some(own.pinned(Some(name), authority.as_deref())));
+            return Ok(Some(own.pinned(name, authorities.ok())));
         }
-        let authority = authority.context("specify the certificate's CA with --ca PEM")?;
-        Ok(Some(TrustStore::open(&authority, Some(name))?))
+        let authorities = match file {
+            Some(_) => authorities?,
+            None => authorities.context("specify the certificate's CA with --ca PEM")?,
+        };
+        Ok(Some(authorities.into_tls(name)))
     }
 
     /// Returns the file with the certificate that the server shows at `url`.
@@ -672,21 +684,23 @@ impl Server {
     }
 }
 
-/// Returns a client of another server than the command's own. Its certificate is checked by `ca`,
-/// or else by the authorities that the machine trusts.
-pub(crate) fn foreign_s3_client(
+/// Returns the settings for another server than the command's own. Its certificate is checked by
+/// `ca`, or else by the authorities that the machine trusts.
+pub(crate) fn foreign_s3_config(
     url: &str,
-    credentials: Option<s3_client::Credentials>,
     region: Option<String>,
-    ca: Option<PathBuf>,
-) -> anyhow::Result<S3Client> {
-    let ca = ca.or_else(system_authorities);
-    let server = Server { ca, ..Server::default() };
-    Ok(S3Client::new(s3_client::Config {
-        credentials,
+    ca: Option<&Path>,
+) -> anyhow::Result<s3_client::Config> {
+    let endpoint = parse_url(url)?;
+    let authorities = endpoint.is_https().then(|| Authorities::open(ca)).transpose()?;
+    Ok(s3_client::Config {
+        tls: authorities.map(|authorities| authorities.into_tls(None)),
+        proxy: Proxy::of_environment(&endpoint),
         region: region.unwrap_or_else(|| Config::default().s3.region),
-        ..server.unsigned_s3_config(url)?
-    }))
+        connections: S3_CONNECTIONS,
+        patience: PATIENCE,
+        ..s3_client::Config::new(endpoint)
+    })
 }
 
 fn parse_url(url: &str) -> anyhow::Result<Endpoint> {

@@ -157,6 +157,7 @@ async fn save(endpoint: &Endpoint, args: LoginArgs) -> anyhow::Result<()> {
         secret_key: Secret(secret_key),
         session_token: session_token.map(Secret),
         nodes: Vec::new(),
+        is_virtual_hosted: false,
     };
     let next_port = next_port(endpoint, profile.fingerprint.is_some());
     if profile.fingerprint.is_some()

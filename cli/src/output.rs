@@ -263,9 +263,7 @@ mod tests {
             let of_s3 = s3_client::Error::S3(Box::new(S3Error {
                 status: status.try_into().unwrap(),
                 code: s3_code.to_owned(),
-                message: String::new(),
-                reason: String::new(),
-                request_id: String::new(),
+                ..S3Error::default()
             }));
             for error in [anyhow::Error::new(of_s3), ErrorResponse::new(admin_code, "").into()] {
                 assert_eq!(Exit::of(&error.context("do it")) as u8, expected, "{s3_code}");

@@ -187,6 +187,12 @@ pub(crate) fn run(mut args: ServerArgs) -> anyhow::Result<ExitCode> {
              (docs/guides/minio-drop-in.md)"
         );
     }
+    if !config.node.root_access {
+        tracing::info!(
+            "the root user is disabled, so `mc admin` does not work. MINIO_API_ROOT_ACCESS enables \
+             it only with the value `on`"
+        );
+    }
     for name in environment.overridden(&config) {
         tracing::warn!("ignored {name}, because the command line specifies other directories");
     }

@@ -64,6 +64,8 @@ pub struct GatewayConfig {
     pub stop_check: Option<Arc<dyn crate::stop_check::StopCheck>>,
     /// The canonical id of the first account, whose root is the root user.
     pub first_account: Option<UserId>,
+    /// Whether clients may act as the root user, with any of its keys or sessions.
+    pub has_root_access: bool,
     /// Names that only the first account may give to a bucket.
     pub reserved_buckets: Vec<String>,
     /// Domains under which `bucket.domain` names a bucket. The default is `localhost`, because
@@ -180,6 +182,7 @@ impl Default for GatewayConfig {
             web_tokens: None,
             stop_check: None,
             first_account: None,
+            has_root_access: true,
             reserved_buckets: Vec::new(),
             domains: vec!["localhost".to_owned()],
             website_domains: vec!["s3-website.localhost".to_owned()],

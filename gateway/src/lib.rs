@@ -64,6 +64,7 @@ pub use delivery::{Alert, send_alert, send_test_event};
 pub use key_service::KeyService;
 pub use logs::access_log::AccessLog;
 pub use protocol::bucket_config::lifecycle::read_document as read_lifecycle_document;
+pub use protocol::bucket_config::minio_lifecycle::{ImportedLifecycle, import_minio_lifecycle};
 #[doc(hidden)]
 pub use protocol::fuzz::is_valid_document;
 pub use protocol::object::encoded_word::decode as decode_encoded_words;

@@ -72,6 +72,11 @@ pub struct OmConfig {
     pub journal_changes_max: u64,
     /// The length of a day in lifecycle rules and watches. Only tests shorten it.
     pub lifecycle_day: Day,
+    /// The time without a new part after which a multipart upload is aborted, unless a lifecycle
+    /// rule decides that.
+    pub stale_upload_expiry_ms: Option<u64>,
+    /// The limits that an account has at least from its next change on.
+    pub iam_limits: crate::IamLimits,
     /// The schedule of snapshots that every new bucket gets.
     pub new_bucket_snapshots: Option<SnapshotSchedule>,
     /// The storage classes whose objects have one replica. Must match the gateways' setting.
@@ -134,6 +139,8 @@ impl OmConfig {
             reconciliation_interval_ms: 7 * 24 * HOUR_MS,
             journal_changes_max: Self::JOURNAL_CHANGES_MAX,
             lifecycle_day: Day::REAL,
+            stale_upload_expiry_ms: None,
+            iam_limits: crate::IamLimits::Aws,
             new_bucket_snapshots: None,
             single_replica_classes: Vec::new(),
             default_replication: Replication::One,

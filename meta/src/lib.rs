@@ -68,4 +68,5 @@ pub use error::OmError;
 pub use lock_clock::SharedClock;
 pub use recovery::{continue_clock, recovery_planner};
 pub use server::{Om, OmStatus};
+pub use state::iam::limits::IamLimits;
 pub use state::iam::rules::check_entity;

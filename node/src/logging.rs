@@ -20,7 +20,7 @@ use wire::monitoring::diagnostics::LogEntry;
 /// client that addresses the server by IP, which is harmless. The brokers' clients log each failed
 /// attempt, which status already reports. The audit trail does not depend on the general level.
 const DEFAULT_DIRECTIVES: [&str; 4] =
-    ["audit=info", "rustls=error", "async_nats=off", "rskafka=off"];
+    ["audit=info", "rustls=error", "async_nats=off", "krafka=off"];
 
 /// Number of warnings and errors that are kept in memory.
 const RECENT_MAX: usize = 200;
@@ -107,11 +107,11 @@ mod tests {
 
     #[test]
     fn a_filter_sets_levels_by_target_and_overrides_the_defaults() {
-        let filter = parse_filter("info, gateway=debug,rskafka=warn,").unwrap();
+        let filter = parse_filter("info, gateway=debug,krafka=warn,").unwrap();
         assert!(filter.would_enable("meta::server", &Level::INFO));
         assert!(!filter.would_enable("meta::server", &Level::DEBUG));
         assert!(filter.would_enable("gateway::object", &Level::DEBUG));
-        assert!(filter.would_enable("rskafka", &Level::WARN));
+        assert!(filter.would_enable("krafka", &Level::WARN));
         assert!(!filter.would_enable("rustls", &Level::WARN));
         assert!(parse_filter("off").unwrap().would_enable(wire::AUDIT_TARGET, &Level::INFO));
         assert!(!parse_filter("audit=off").unwrap().would_enable(wire::AUDIT_TARGET, &Level::INFO));

@@ -47,6 +47,8 @@ use crate::ports::console::{self, LocalGateway, SpaceHistory};
 use crate::ports::importing::LivenessPorts;
 use crate::ports::listeners::{Listeners, scheme};
 use crate::ports::s3;
+use crate::ports::vault::Vault;
+use crate::ports::vault_token::TokenRenewal;
 use crate::ports::web_identity::WebIdentity;
 use crate::recovery::backup::LocalBackups;
 use crate::recovery::backup_schedule::BackupSchedule;
@@ -295,6 +297,11 @@ impl Node {
         }))
     }
 
+    /// Returns a connector to this node's S3 for this process. `None` until S3 is served.
+    pub fn in_process_dial(&self) -> Option<Arc<dyn Dial>> {
+        self.gateway.get().map(|gateway| gateway.in_process_dial())
+    }
+
     /// Sets how the status measures the space that MinIO's files take.
     pub fn set_minio_usage(&self, usage: admin::MinioUsage) {
         if let Some(context) = self.api_context.upgrade() {
@@ -350,7 +357,10 @@ impl Node {
             return Ok(None);
         }
 
+        let vault = Vault::of(&config.vault)?.map(Arc::new);
+        self.workers.extend(vault.iter().map(|it| roles.workers.start(it, TokenRenewal::new())));
         let shared = GatewayConfig {
+            key_service: vault.map(|vault| vault as _),
             throttle: self.throttle.clone(),
             web_tokens: Some(self.web_identity.clone()),
             console: self.console_location.clone(),
@@ -497,6 +507,9 @@ impl Node {
             owner,
             config.admin.disk_full_percent,
         );
+        if !config.node.root_access {
+            operators.disable_root();
+        }
         if config.is_minio() {
             operators.set_policy_dialect(wire::om::PolicyDialect::Minio);
         }

@@ -106,6 +106,8 @@ pub(crate) fn om_config(
         log_segment_bytes: config.om.log_segment.0,
         delete_grace_ms: config.om.delete_grace.as_ms(),
         open_key_expire_after_ms: config.om.open_key_expire_after.as_ms(),
+        stale_upload_expiry_ms: config.om.stale_upload_expiry.map(|expiry| expiry.as_ms()),
+        iam_limits: if config.is_minio() { meta::IamLimits::Minio } else { meta::IamLimits::Aws },
         deletion_interval_ms: config.om.deletion_interval.as_ms(),
         journal_changes_max: config.om.journal_changes_max,
         lifecycle_day,

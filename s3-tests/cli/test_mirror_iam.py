@@ -398,7 +398,7 @@ def test_a_disabled_users_key_is_a_difference_unless_the_target_has_it(target, m
 def test_only_a_rejection_by_minio_decides_about_a_user(target, mirror):
     assert mirror({}, "ann")[0] == 0
 
-    for statuses in {"root": 429}, {"root": 302}, {"ann": 507}, {"ann": 302}:
+    for statuses in {"root": 408}, {"root": 302}, {"ann": 507}, {"ann": 302}:
         code, text = mirror(statuses, "ann", "ben")
         assert code == 1 and "no users were imported" in text, text
         assert [readable(target, name) for name in ("ann", "ben")] == ["ab", ""]

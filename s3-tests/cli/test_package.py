@@ -69,3 +69,17 @@ def test_a_server_runs_as_any_user():
             process.terminate()
             error = process.stderr.read()
             assert process.wait(60) == 0, error[-2000:]
+
+
+def test_an_upgrade_does_not_wait_for_a_node_without_a_quorum(tmp_path):
+    """`systemctl` waits until the unit is ready, unless it is told not to."""
+    script = (pathlib.Path(__file__).parents[2] / "dev/package/postinst").read_text()
+    for path in "/var/lib/ferrozone-state", "/run/systemd/system":
+        script = script.replace(path, str(tmp_path))
+    programs = """
+        systemd_sysusers() { :; }
+        systemctl() { case "$*" in *--no-block*) echo "$*";; *restart*) exec sleep 60;; esac; }
+    """
+    script = programs + script.replace("systemd-sysusers", "systemd_sysusers")
+    output = subprocess.check_output(["sh", "-c", script, "postinst", "configure"], timeout=20)
+    assert b"restart" in output

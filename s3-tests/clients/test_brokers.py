@@ -1,6 +1,7 @@
 """Events at real brokers, read with other people's libraries, and rules that `mc` sets."""
 
 import asyncio
+import hashlib
 import json
 import os
 import pathlib
@@ -108,6 +109,8 @@ class Redis(Broker):
 
 class Kafka(Broker):
     scheme, tls_scheme, user = "kafka", "kafkas", USER
+    # The broker whose cluster it joins.
+    first = None
 
     def words(self):
         jars = FOLDER / "kafka"
@@ -119,22 +122,33 @@ class Kafka(Broker):
             subprocess.run(["mvn", "-q", "-B", "-f", pom, *copy], check=True)
             login = "org.apache.kafka.common.security.plain.PlainLoginModule required "
             login += f'username="{USER}" password="{PASSWORD}" user_{USER}="{PASSWORD}";'
-            own, controller = (f"127.0.0.1:{it}" for it in (self.port, self.controller_port))
+            scram = "org.apache.kafka.common.security.scram.ScramLoginModule required;"
+            first = self.first or self
+            own, controller = (f"127.0.0.1:{it}" for it in (self.port, first.controller_port))
+            listeners = f"SASL_PLAINTEXT://{own}" + (
+                "" if self.first else f",CONTROLLER://{controller}"
+            )
             file.write_text(f"""
-                process.roles=broker,controller
-                node.id=1
+                process.roles={"broker" if self.first else "broker,controller"}
+                node.id={2 if self.first else 1}
                 controller.quorum.voters=1@{controller}
                 controller.listener.names=CONTROLLER
-                listeners=SASL_PLAINTEXT://{own},CONTROLLER://{controller}
+                listeners={listeners}
                 listener.security.protocol.map=SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
                 inter.broker.listener.name=SASL_PLAINTEXT
-                sasl.enabled.mechanisms=PLAIN
+                sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512
+                listener.name.sasl_plaintext.scram-sha-256.sasl.jaas.config={scram}
+                listener.name.sasl_plaintext.scram-sha-512.sasl.jaas.config={scram}
+                listener.name.sasl_ssl.scram-sha-256.sasl.jaas.config={scram}
+                listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={scram}
                 sasl.mechanism.inter.broker.protocol=PLAIN
                 listener.name.sasl_plaintext.plain.sasl.jaas.config={login}
                 listener.name.sasl_ssl.plain.sasl.jaas.config={login}
                 log.dirs={self.directory}/data
             """)
             words = ["kafka.tools.StorageTool", "format", "-t", "A" * 21 + "Q", "-c", file]
+            for bits in () if self.first else (256, 512):
+                words += ["--add-scram", f"SCRAM-SHA-{bits}=[name={USER},password={PASSWORD}]"]
             subprocess.run([*java, *words], check=True)
         if self.authority:
             keys = self.directory / "keys.pem"
@@ -161,11 +175,23 @@ class Kafka(Broker):
         client.create_topics([kafka.admin.NewTopic("events", 3, 1)])
         client.close()
 
-    def messages(self):
+    def limit_producers(self, bytes_per_s):
+        login = "org.apache.kafka.common.security.plain.PlainLoginModule required "
+        settings = f"""
+            bootstrap.servers=127.0.0.1:{self.port}
+            security.protocol=SASL_PLAINTEXT
+            sasl.mechanism=PLAIN
+            sasl.jaas.config={login}username="{USER}" password="{PASSWORD}";
+        """
+        source = pathlib.Path(__file__).with_name("kafka") / "LimitProducers.java"
+        words = ["java", "-cp", f"{FOLDER}/kafka/*", source, settings, USER, str(bytes_per_s)]
+        subprocess.run(words, check=True)
+
+    def messages(self, numbers=range(3)):
         import kafka
 
         client = self.client(kafka.KafkaConsumer, auto_offset_reset="earliest")
-        partitions = [kafka.TopicPartition("events", number) for number in range(3)]
+        partitions = [kafka.TopicPartition("events", number) for number in numbers]
         client.assign(partitions)
         count, found = sum(client.end_offsets(partitions).values()), []
         while len(found) < count:
@@ -225,6 +251,93 @@ def test_a_broker_gets_every_event_although_it_is_killed(make_server, tmp_path, 
 
     assert PASSWORD not in server.log()
     server.check_log()
+
+
+def started(request, broker):
+    broker.start()
+    request.addfinalizer(broker.kill)
+    return broker
+
+
+def test_two_targets_on_one_stream_both_arrive(server, s3, bucket, tmp_path, request):
+    broker = started(request, Nats(tmp_path))
+    broker.with_streams(lambda streams: streams.add_stream(name="s3", subjects=["a", "b"]))
+    urls = (f"nats://127.0.0.1:{broker.port}/{subject}" for subject in "ab")
+    targets = [Target(server, url, "--user", USER, secret=PASSWORD) for url in urls]
+    notify(s3, bucket, *(target.rule() for target in targets))
+
+    put(s3, bucket, "k", b"x")
+    for target in targets:
+        target.wait_until_idle()
+    assert sum(b"Records" in message for message in broker.messages()) == 2
+
+
+def kafka_target(server, s3, bucket, url):
+    target = Target(server, url, "--user", USER, secret=PASSWORD)
+    notify(s3, bucket, target.rule())
+    return target
+
+
+def keys_in(broker, **more):
+    messages = map(json.loads, broker.messages(**more))
+    return sorted(key_of(it["Records"][0]) for it in messages if "Records" in it)
+
+
+@pytest.mark.timeout(900)
+def test_kafka_takes_scram_and_any_bootstrap_broker(server, s3, bucket, tmp_path, request):
+    broker = started(request, Kafka(tmp_path))
+    broker.create()
+    brokers = f"127.0.0.1:{broker.tls_port},127.0.0.1:{broker.port}"
+    for bits in "256", "512":
+        target = kafka_target(server, s3, bucket, f"kafka://{brokers}/events?sasl=scram-sha-{bits}")
+        put(s3, bucket, bits, b"x")
+        target.wait_until_idle()
+    assert keys_in(broker) == ["256", "512"]
+
+
+@pytest.mark.timeout(900)
+def test_a_throttling_kafka_gets_each_event_once(server, s3, bucket, tmp_path, request):
+    broker = started(request, Kafka(tmp_path))
+    broker.create()
+    broker.limit_producers(bytes_per_s=1500)
+    target = kafka_target(server, s3, bucket, f"kafka://127.0.0.1:{broker.port}/events")
+
+    keys = [f"k{number:02}" for number in range(40)]
+    for key in keys:
+        put(s3, bucket, key, b"x")
+    target.wait_until_idle(240)
+    assert keys_in(broker) == keys
+
+
+@pytest.mark.timeout(900)
+def test_a_partition_without_a_leader_delays_only_its_keys(server, s3, bucket, tmp_path, request):
+    import kafka.admin
+
+    (tmp_path / "second").mkdir()
+    first, second = started(request, Kafka(tmp_path)), Kafka(tmp_path / "second")
+    second.first = first
+    started(request, second)
+    client = first.client(kafka.KafkaAdminClient)
+    wait_until("both brokers", lambda: len(client.describe_cluster()["brokers"]) == 2, 60)
+    homes = {0: [1], 1: [1], 2: [2]}
+    client.create_topics([kafka.admin.NewTopic("events", -1, -1, replica_assignments=homes)])
+    client.close()
+    second.process.terminate()
+    second.process.wait(120)
+
+    target = kafka_target(server, s3, bucket, f"kafka://127.0.0.1:{first.port}/events")
+    keys = [f"k{number:02}" for number in range(60)]
+    for key in keys:
+        put(s3, bucket, key, b"x")
+    partition = lambda key: int(hashlib.sha256(f"{bucket}/{key}".encode()).hexdigest()[:4], 16) % 3
+    reachable = [key for key in keys if partition(key) < 2]
+    wait_until(
+        "the other keys", lambda: keys_in(first, numbers=[0, 1]) == reachable, 120, pause_s=1
+    )
+
+    second.start()
+    assert target.wait_until_idle(240)["failures"] == 0
+    assert keys_in(first) == keys
 
 
 def minio_server(make_either, kind, **targets):

@@ -408,7 +408,12 @@ def test_no_bucket_hides_the_health_checks(minio):
         "MINIO_VOLUMES=/elsewhere",
         "MINIO_CONFIG_ENV_FILE=/etc/config.env",
         "MINIO_KMS_AUTO_ENCRYPTION=on",
-        "MINIO_API_ROOT_ACCESS=off",
+        "MINIO_POLICY_PLUGIN_URL=http://127.0.0.1:1/allow",
+        "MINIO_POLICY_OPA_URL=http://127.0.0.1:1/allow",
+        "MINIO_INTERFACE=lo",
+        "MINIO_WORM=on",
+        "MINIO_STS_DURATION=15m",
+        "MINIO_ETCD_ENDPOINTS=http://127.0.0.1:1",
     ],
 )
 def test_variables_that_protect_data_are_not_ignored(run, client_environment, tmp_path, variable):

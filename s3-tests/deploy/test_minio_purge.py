@@ -7,12 +7,11 @@ import shutil
 
 import pytest
 
-from deploy.test_minio_volume import OBJECTS, add_objects, names_on, objects_of, volume
+from deploy.test_minio_volume import names_on, objects_of
 from harness.clients import client_of
 from harness.damage import find_on_disk, flip
+from harness.minio_volumes import OBJECTS, add_objects
 from harness.waiting import wait_until
-
-__all__ = ["volume"]
 
 pytestmark = pytest.mark.slow
 

@@ -92,10 +92,10 @@ class Issuer:
 class Site(http.server.ThreadingHTTPServer):
     """Serves issuers on loopback, each under a path, and counts connections."""
 
-    def __init__(self, authority=None):
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, authority=None, host="127.0.0.1"):
+        super().__init__((host, 0), Handler)
         self.issuers, self.connections = {}, 0
-        self.url = f"{'https' if authority else 'http'}://127.0.0.1:{self.server_port}"
+        self.url = f"{'https' if authority else 'http'}://{host}:{self.server_port}"
         if authority:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(authority.certificate, authority.key)

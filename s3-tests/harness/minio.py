@@ -57,6 +57,8 @@ class RealMinio(servers.Server):
     is_minio = True
     # Its version, if it is not that of `PACKAGES`.
     release = None
+    # The keys with which a start is checked, if they are not the root user's.
+    checked_by = None
 
     def __init__(self, directory, *flags, **environment):
         super().__init__(directory)
@@ -80,9 +82,9 @@ class RealMinio(servers.Server):
             )
 
         # MinIO calls itself ready before it has loaded its users.
-        keys = [self.environment[name] for name in CREDENTIALS]
-        mc = Mc(self, *keys)
-        wait_until("MinIO to serve", lambda: not self.is_alive() or mc.works("admin user ls m"))
+        mc = Mc(self, *(self.checked_by or [self.environment[name] for name in CREDENTIALS]))
+        check = "ls m" if self.checked_by else "admin user ls m"
+        wait_until("MinIO to serve", lambda: not self.is_alive() or mc.works(check))
         assert self.is_alive(), f"MinIO ended at its start:\n{self.log()[-3000:]}"
         return self
 

@@ -15,6 +15,7 @@ INSTALL_TIMEOUT_S = 900
 PACKAGES = {
     "cosign": "cosign=3.0.4",
     "etcd": "etcd=3.4.16",
+    "garage": "garage=2.2.0",
     "helm": "kubernetes-helm=4.2.0",
     "kube-apiserver": "kubernetes-server=1.34.3",
     "kube-controller-manager": "kubernetes-server=1.34.3",
@@ -25,6 +26,8 @@ PACKAGES = {
     "prometheus": "prometheus=2.34.0",
     "promtool": "prometheus=2.34.0",
     "traefik": "traefik=3.7.1",
+    "vault": "vault=2.0.1",
+    "weed": "seaweedfs=4.18",
 }
 
 

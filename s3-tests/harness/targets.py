@@ -31,7 +31,7 @@ class Webhook:
     answered by itself.
     """
 
-    def __init__(self, answer=lambda handler, record: 200, tls=None):
+    def __init__(self, answer=lambda handler, record: 200, tls=None, host="127.0.0.1"):
         self.answer = answer
         self.records, self.requests, self.attempts = [], [], 0
         # The header Authorization and the body of each test event.
@@ -57,10 +57,10 @@ class Webhook:
             def handle_error(self, *_):
                 """Senders are killed, and hang up on slow answers."""
 
-        self.listener = Listener(("127.0.0.1", 0), Handler)
+        self.listener = Listener((host, 0), Handler)
         if tls:
             self.listener.socket = tls.wrap_socket(self.listener.socket, server_side=True)
-        self.url = f"http{'s' if tls else ''}://127.0.0.1:{self.listener.server_port}/events?a=b"
+        self.url = f"http{'s' if tls else ''}://{host}:{self.listener.server_port}/events?a=b"
         threading.Thread(target=self.listener.serve_forever, args=(0.02,), daemon=True).start()
 
     def receive(self, handler, body):

@@ -143,6 +143,39 @@ def test_the_authorized_party_counts_as_the_audience(root, issuer):
     assert outcome(assume, root, role, issuer.token(azp="other")) == DENIED
 
 
+def test_a_key_with_the_issuers_trailing_slash_matches(root, issuer):
+    """The issuers of Entra ID end with a slash, and AWS keeps it in condition keys."""
+    provider = register(root, f"{issuer.url}/")
+    denial = {**trust_web(provider), "Effect": "Deny"}
+    denial["Condition"] = {"StringEquals": {f"{issuer.name}/:team": "guests"}}
+    role = root.new_role(trust_web(provider))
+    policy = document(trust_web(provider), denial)
+    root.iam.update_assume_role_policy(RoleName=role["RoleName"], PolicyDocument=policy)
+
+    for team, expected in ("staff", OK), ("guests", DENIED):
+        assert (
+            outcome(assume, root, role, issuer.token(iss=f"{issuer.url}/", team=team)) == expected
+        )
+
+
+def test_a_condition_that_can_never_match_is_rejected(root, issuer):
+    denial = {**trust_web(register(root, issuer.url)), "Effect": "Deny"}
+    denial["Condition"] = {"StringEquals": {f"{issuer.name}-typo:sub": SUBJECT}}
+    error = error_of(root.new_role, denial)["Error"]
+    assert error["Code"] == "MalformedPolicyDocument" and "can never match" in error["Message"]
+
+
+def test_googles_issuer_has_two_spellings(make_server, tmp_path):
+    google, keys = Issuer("https://accounts.google.com"), tmp_path / "keys.json"
+    keys.write_text(json.dumps(google.documents["keys"]))
+    root = Caller(
+        make_server({"oidc_issuers": [{"url": google.url, "keys_file": str(keys)}]}).start()
+    )
+    role = role_for(root, google)
+    for spelling in google.url, google.name:
+        assert outcome(assume, root, role, google.token(iss=spelling)) == OK
+
+
 def claim_key(issuer, claim):
     return f"{issuer.url.split('://')[1]}:{claim}"
 

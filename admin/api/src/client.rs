@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, Method, Request, StatusCode};
-use http_client::{ClientTls, Config, Error, Response, full};
+use http_client::{ClientTls, Config, Error, Proxy, Response, full};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
@@ -65,6 +65,12 @@ impl Client {
     ) -> Self {
         let config = Config { tls, response_timeout: RESPONSE_TIMEOUT, ..Config::default() };
         Self { address, config, key }
+    }
+
+    /// Makes it connect through a proxy.
+    #[must_use]
+    pub fn with_proxy(self, proxy: Option<Proxy>) -> Self {
+        Self { config: Config { proxy, ..self.config }, ..self }
     }
 
     /// Returns the id of the cluster whose key is used, or None for an access key.

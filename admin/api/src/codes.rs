@@ -138,6 +138,10 @@ pub enum ProblemCode {
     AccessLogFailing,
     /// A target does not accept alerts.
     AlertsFailing,
+    /// A node cannot keep its token for Vault valid.
+    VaultTokenFailing,
+    /// Old multipart uploads that were never completed take significant space.
+    AbandonedUploads,
     /// The last apply of a provisioning file had to skip some of its items.
     ProvisioningConflict,
     /// The TLS certificate of a port expires soon.

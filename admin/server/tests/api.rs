@@ -254,6 +254,7 @@ impl OmService for FakeServices {
                 Q::TransferLeadership(_) => OmReply::TransferLeadership(()),
                 Q::GetOmOverview(_) => OmReply::GetOmOverview(OmOverview {
                     lifecycle_pass_ms: None,
+                    abandoned_uploads: Default::default(),
                     volumes: 1,
                     buckets: 1,
                     keys: 2,

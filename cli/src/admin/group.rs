@@ -382,6 +382,7 @@ mod tests {
     fn services_are_shown_at_a_glance() {
         let om = OmOverview {
             lifecycle_pass_ms: None,
+            abandoned_uploads: Default::default(),
             volumes: 1,
             buckets: 2,
             keys: 3,

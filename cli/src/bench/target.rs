@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use std::time::Duration;
+
 use anyhow::{Context, bail};
 use http_client::ClientTls;
 use s3_client::{Config, Endpoint, Error, ListRequest, PayloadMode, S3Client};
@@ -50,7 +52,7 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<BenchSettings> {
     let mut config = configs.into_iter().next().context("--endpoint is empty")?;
 
     // A retry would hide a failure and lengthen a latency.
-    config.attempts = 1;
+    (config.attempts, config.patience) = (1, Duration::ZERO);
     config.response_timeout = args.timeout.0;
     config.payload = match args.payload {
         PayloadArg::Signed => PayloadMode::Signed,

@@ -13,7 +13,7 @@ use wire::names::BucketName;
 use wire::om::{TargetKind, TargetSettings, account_id};
 
 use crate::admin::target::arn_of;
-use crate::connection::{ConnectionArgs, foreign_s3_client};
+use crate::connection::{ConnectionArgs, foreign_s3_config};
 use crate::input::secret_of_variable;
 use crate::output::usage;
 
@@ -108,12 +108,9 @@ impl ReplicationArgs {
 
         let (endpoint, remote) = settings.url.rsplit_once('/').context("the URL has no bucket")?;
         let credentials = Some(Credentials::new(&access_key, &secret.0));
-        let client = foreign_s3_client(
-            endpoint,
-            credentials,
-            settings.region.clone(),
-            self.target_ca.clone(),
-        )?;
+        let config =
+            foreign_s3_config(endpoint, settings.region.clone(), self.target_ca.as_deref())?;
+        let client = S3Client::new(s3_client::Config { credentials, ..config });
         let prepared =
             prepare_bucket(RemoteBucket { client: &client, name: remote }, &settings, has_lock)
                 .await;

@@ -161,6 +161,7 @@ mod tests {
             endpoint: Some(own.s3.clone()),
             admin: Some(own.admin.clone()),
             region: None,
+            is_virtual_hosted: false,
             ca: None,
             fingerprint: None,
             access_key: "key".to_owned(),

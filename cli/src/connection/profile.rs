@@ -33,6 +33,9 @@ pub(crate) struct Profile {
     /// The URL of the admin port.
     pub(crate) admin: Option<String>,
     pub(crate) region: Option<String>,
+    /// Whether the bucket is part of the host name: `addressing_style = virtual` of the aws cli.
+    #[serde(skip)]
+    pub(crate) is_virtual_hosted: bool,
     /// A PEM file with the authorities of the server's certificates.
     pub(crate) ca: Option<PathBuf>,
     /// The fingerprint of the cluster whose own certificate the admin port has.
@@ -81,6 +84,7 @@ impl Profile {
             fingerprint: None,
             nodes: Vec::new(),
             region: take("region"),
+            is_virtual_hosted: take("s3.addressing_style").is_some_and(|style| style == "virtual"),
             ca: take("ca_bundle").map(PathBuf::from),
             access_key,
             secret_key: Secret(secret_key),

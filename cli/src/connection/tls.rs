@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use http_client::{CertificatePin, ClientTls};
+use http_client::{Authorities, CertificatePin, ClientTls};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use x509_parser::extensions::GeneralName;
@@ -42,7 +42,7 @@ impl OwnCertificate {
     pub(crate) fn pinned(
         self,
         name: Option<String>,
-        authority: Option<&Path>,
+        authority: Option<Authorities>,
     ) -> Arc<dyn ClientTls> {
         CertificatePin::Exact(self.0).into_tls(name, authority)
     }

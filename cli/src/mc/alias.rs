@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use http::{HeaderMap, Method};
-use http_client::{CertificatePin, Endpoint, TrustStore, system_authorities};
+use http_client::{Authorities, CertificatePin, Endpoint, Proxy};
 use platform::user_file;
 use s3_client::{Credentials, Payload, S3Client};
 use serde::{Deserialize, Serialize};
@@ -113,7 +113,7 @@ impl Alias {
         let tls = match (endpoint.is_https(), options.insecure) {
             (false, _) => None,
             (true, true) => Some(CertificatePin::Any.into_tls(None, None)),
-            (true, false) => Some(TrustStore::of_pem(&authorities(options), "certs/CAs")? as _),
+            (true, false) => Some(authorities(options)?.into_tls(None)),
         };
 
         let credentials = (!self.access_key.is_empty()).then(|| {
@@ -128,6 +128,7 @@ impl Alias {
             tls,
             region: region.to_owned(),
             attempts: ATTEMPTS,
+            proxy: Proxy::of_environment(&endpoint),
             ..s3_client::Config::new(endpoint)
         }))
     }
@@ -268,11 +269,11 @@ fn config_dir(options: &Options) -> PathBuf {
         .unwrap_or_else(|| std::env::home_dir().unwrap_or_default().join(".mc"))
 }
 
-/// Returns the certificates in `certs/CAs` and those that the machine trusts, as PEM.
-fn authorities(options: &Options) -> String {
+/// Returns the certificates in `certs/CAs` and those that the machine trusts.
+fn authorities(options: &Options) -> anyhow::Result<Authorities> {
     let own = fs::read_dir(config_dir(options).join("certs/CAs")).into_iter().flatten().flatten();
-    let files = own.map(|entry| entry.path()).chain(system_authorities());
-    files.filter_map(|file| user_file::read(&file).ok()).collect::<Vec<_>>().join("\n")
+    let texts = Vec::from_iter(own.filter_map(|entry| user_file::read(&entry.path()).ok()));
+    Ok(Authorities::of_pem_and_system(&texts.join("\n"), "certs/CAs")?)
 }
 
 fn read_config(options: &Options) -> anyhow::Result<Value> {

@@ -49,7 +49,7 @@ use crate::show::{count, printable, size};
 
 /// Problems that do not endanger stored data. The cleanup is the remedy for a full disk, and a
 /// shared device counts in the fault tolerance.
-const HARMLESS: [ProblemCode; 13] = [
+const HARMLESS: [ProblemCode; 14] = [
     ProblemCode::DiskNearlyFull,
     ProblemCode::StoreFull,
     ProblemCode::SharedDevice,
@@ -59,6 +59,7 @@ const HARMLESS: [ProblemCode; 13] = [
     ProblemCode::EventsDropped,
     ProblemCode::AccessLogFailing,
     ProblemCode::AlertsFailing,
+    ProblemCode::AbandonedUploads,
     ProblemCode::ProvisioningConflict,
     ProblemCode::CertificateExpiring,
     ProblemCode::CertificateInvalid,

@@ -28,7 +28,7 @@ use wire::om::PauseLifecycle;
 use super::drive::{Drive, Phase, Record, arguments, blocking, on_each, store_on};
 use super::space::Inventory;
 use super::usage;
-use crate::connection::S3_CONNECTIONS;
+use crate::connection::{PATIENCE, S3_CONNECTIONS};
 use crate::provision::own_clients;
 use crate::s3::{
     ImportTarget, MinioDirectories, MinioSecrets, MirrorOutcome, import_minio, is_target_full,
@@ -333,9 +333,12 @@ impl Volume {
             region: region.clone(),
             dial: Some(dial),
             connections: S3_CONNECTIONS,
+            patience: PATIENCE,
             ..s3_client::Config::new("http://127.0.0.1".parse()?)
         });
-        let target = ImportTarget { s3, admin: own_clients(node)?.0, region };
+        let has_single_replica_classes = !node.config().s3.single_replica_classes.is_empty();
+        let admin = own_clients(node)?.0;
+        let target = ImportTarget { s3, admin, region, has_single_replica_classes };
 
         // What a rule expires in a finished bucket would be a difference after an interruption.
         target.admin.call(PauseLifecycle { is_paused: true }).await?;

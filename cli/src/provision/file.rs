@@ -334,7 +334,8 @@ impl FileReader<'_> {
             entity.access_keys.push(self.add_key(Some(name), key).context("keys")?);
         }
 
-        meta::check_entity(&with_defaults(entity.clone())).map_err(|error| anyhow!(error))?;
+        meta::check_entity(&with_defaults(entity.clone()), meta::IamLimits::Aws)
+            .map_err(|error| anyhow!(error))?;
         self.positions
             .insert((kind.name(), name.to_ascii_lowercase()), self.declaration.entities.len());
         self.declaration.entities.push(entity);
@@ -356,7 +357,8 @@ impl FileReader<'_> {
             (Some(_), Some(_)) => bail!("specify either secret_file or secret_env"),
         };
         secret.iter().for_each(|secret| self.hash(&secret.0));
-        meta::check_access_key(&access_key, secret.as_ref()).map_err(|error| anyhow!(error))?;
+        meta::check_access_key(&access_key, secret.as_ref(), meta::IamLimits::Aws)
+            .map_err(|error| anyhow!(error))?;
 
         let wrong = "write expires as 2030-01-31 or 2030-01-31T12:00:00Z";
         let expires_ms = expires.map(|given| parse_time(&given).context(wrong)).transpose()?;

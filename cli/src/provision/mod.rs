@@ -131,28 +131,23 @@ fn reject_conflicts(heading: &str, conflicts: &[String]) -> anyhow::Result<()> {
     Err(ErrorResponse::conflict(format!("{heading}:{lines}")).into())
 }
 
-/// Returns clients of a node's own ports. They sign with the cluster key and as the root user.
+/// Returns clients of a node's admin port and its S3. They sign with the cluster key and as the root user.
 pub(crate) fn own_clients(node: &Node) -> anyhow::Result<(Client, S3Client)> {
     let (config, endpoints) = (node.config(), node.endpoints());
-    let tls = |certificate: &Option<PathBuf>| {
-        certificate
-            .as_deref()
-            .map(|file| anyhow::Ok(OwnCertificate::read(file)?.pinned(None, None)))
-    };
-
     let cluster = ClusterIdentity::load(&config.cluster_file())?;
     let key = ClientKey::Cluster(cluster.key()?);
     let pinned = endpoints.fingerprint.filter(|_| endpoints.admin.starts_with("https:"));
     let pinned = pinned.map(|it| CertificatePin::Authority(it).into_tls(None, None));
-    let admin_tls = tls(&config.admin.certificate).transpose()?.or(pinned);
+    let own = config.admin.certificate.as_deref().map(OwnCertificate::read).transpose()?;
+    let admin_tls = own.map(|it| it.pinned(None, None)).or(pinned);
     let api = Client::new(endpoints.admin.parse()?, admin_tls, key);
 
     let (root, _) = node.root_credentials();
     let s3 = S3Client::new(s3_client::Config {
         credentials: Some(Credentials::new(&root.access_key, &root.secret_key)),
         region: endpoints.region.clone(),
-        tls: tls(&config.s3.certificate).transpose()?,
-        ..s3_client::Config::new(endpoints.s3.parse()?)
+        dial: node.in_process_dial(),
+        ..s3_client::Config::new("http://127.0.0.1".parse()?)
     });
     Ok((api, s3))
 }

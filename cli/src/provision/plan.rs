@@ -481,8 +481,9 @@ impl Planner<'_> {
             }
             () => None,
         });
-        let limit =
-            meta::check_entity(&target).err().map(|it| format!("has reached a limit. {it}"));
+        let limit = meta::check_entity(&target, meta::IamLimits::Aws)
+            .err()
+            .map(|it| format!("has reached a limit. {it}"));
 
         let (mut details, mut steps);
         if let Some(conflict) = conflict.or(limit) {

@@ -105,6 +105,10 @@ impl CopyStep {
     }
 }
 
+/// What users must know about a server that has rejected a conditional write.
+pub(super) const UNCONDITIONAL: &str = "the server lacks conditional writes, so each object was \
+    checked just before it was changed. A write of another client at that moment may have been lost";
+
 /// Runs a command that copies. Ctrl-C stops it.
 pub(super) async fn run(
     server: &ConnectionArgs,
@@ -120,6 +124,9 @@ pub(super) async fn run(
     let synced = transfers.sync().await;
     transfers.bar.finish_and_clear();
     transfers.abort_unfinished().await;
+    if transfers.client.lacks_conditions() {
+        crate::output::warn(UNCONDITIONAL);
+    }
     synced.and(outcome)
 }
 
@@ -171,7 +178,10 @@ pub(super) fn is_fatal(error: &anyhow::Error) -> bool {
         let is_disk = cause.downcast_ref::<io::Error>().is_some_and(|error| {
             matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem)
         });
-        is_disk || matches!(cause.downcast_ref(), Some(s3_client::Error::Connect { .. }))
+        let is_server = cause.downcast_ref().is_some_and(|error: &s3_client::Error| {
+            matches!(error, s3_client::Error::Connect { .. }) || error.is_throttling()
+        });
+        is_disk || is_server
     })
 }
 

@@ -35,6 +35,7 @@ use wire::status::{Failure, Status};
 use crate::access::byte_cache::ByteCache;
 use crate::access::gateway::Gateway;
 use crate::access::lookups::SharedLookups;
+use crate::access::request::ConnectionInfo;
 use crate::access::signer::Signer;
 use crate::config::GatewayConfig;
 use crate::protocol::error::S3Error;
@@ -294,7 +295,7 @@ pub(crate) struct SignedPolicy {
 /// its operation begins, unless its route is marked `before_authentication`.
 pub(crate) async fn authenticate(
     gateway: &Gateway,
-    sender: ClientOrigin,
+    connection: &ConnectionInfo,
     signed: SignedContent<'_>,
     now_ms: UnixMs,
 ) -> Result<Caller, S3Error> {
@@ -322,8 +323,12 @@ pub(crate) async fn authenticate(
         return Err(Rejection::InvalidToken.into());
     }
     let retired_keys = token.as_ref().map(|_| retired_key_count(gateway));
+    let sender = connection.sender;
     let accept = |signer: Arc<Signer>, verified, key_scope| {
         signer.check_time(now_ms)?;
+        if !gateway.config.has_root_access && !connection.is_replication {
+            signer.reject_root_of(gateway.config.first_account.as_ref())?;
+        }
         gateway.signers.record_use(&signer, now_ms);
         Ok(Caller::User(VerifiedUser {
             identity: signer.identity.clone(),

@@ -59,7 +59,8 @@ pub(crate) struct ConnectionInfo {
     /// Its slot in the S3 port's connection limit. None for the console, whose port has its own
     /// limits.
     pub(crate) slot: Option<Arc<ConnectionSlot>>,
-    /// Whether replication or an import uses it, inside this process. No rate limit applies.
+    /// Whether replication, provisioning or an import uses it, inside this process. No rate limit
+    /// applies, and the root user works even if it is disabled.
     pub(crate) is_replication: bool,
 }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use platform::fair_share::{Budget, Payer};
 use wire::clock::UnixMs;
 use wire::om::{
-    Authority, Credential, EffectivePolicy, EntityKind, KEY_USE_INTERVAL_MS, PolicyDialect,
+    Authority, Credential, EffectivePolicy, EntityKind, KEY_USE_INTERVAL_MS, PolicyDialect, UserId,
     UserInfo,
 };
 
@@ -61,6 +61,16 @@ impl Signer {
 
         let access_key = self.identity.access_key.clone();
         let message = "The access key has expired. Ask the operator for a new one.".to_owned();
+        Err(S3Error { message, ..AuthError::InvalidAccessKeyId { access_key }.into() })
+    }
+
+    /// Rejects the root of an account, with its service accounts and sessions.
+    pub(super) fn reject_root_of(&self, account: Option<&UserId>) -> Result<(), S3Error> {
+        if !account.is_some_and(|account| self.identity.is_root_of(&account.0)) {
+            return Ok(());
+        }
+        let access_key = self.identity.access_key.clone();
+        let message = wire::om::ROOT_DISABLED.to_owned();
         Err(S3Error { message, ..AuthError::InvalidAccessKeyId { access_key }.into() })
     }
 }

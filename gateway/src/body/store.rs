@@ -23,7 +23,6 @@ use futures_util::future::try_join;
 use http::header::EXPECT;
 use md5_lanes::Md5;
 use wire::ids::WriteId;
-use wire::limits::PUT_BYTES_MAX;
 use wire::names::KeyName;
 use wire::object::checksum::{Checksum, ChecksumAlgorithm};
 use wire::om::{CheckQuota, DataKey};
@@ -37,6 +36,7 @@ use crate::body::encryption::Encryptor;
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{BodySource, RequestBody, signed_hash};
 use crate::body::sink::{BodySink, SinkOptions};
+use crate::drop_in::put_bytes_max;
 use crate::limits::memory::memory_exhausted;
 use crate::protocol::error::S3Error;
 use crate::protocol::object::checksum::{DeclaredDigests, check_checksum};
@@ -68,7 +68,7 @@ pub(crate) fn check_length(context: &RequestContext) -> Result<(), S3Error> {
         None if context.user().is_ok_and(|user| user.verified.has_lost_empty_length()) => Ok(()),
         None if !is_chunked => Err(S3Error::missing_content_length()),
         Some(Ok(length)) if length > body_limit(context) => {
-            Err(S3Error::entity_too_large(length, PUT_BYTES_MAX))
+            Err(S3Error::entity_too_large(length, put_bytes_max(&context.gateway.config)))
         }
         Some(Err(_)) => {
             Err(S3Error::bad_request("InvalidRequest", "The Content-Length is not a number."))
@@ -79,11 +79,8 @@ pub(crate) fn check_length(context: &RequestContext) -> Result<(), S3Error> {
 
 /// Returns the maximum size of a body as it is sent. Chunk framing adds much less than a sixteenth.
 fn body_limit(context: &RequestContext) -> u64 {
-    if context.caller.payload().is_chunked() {
-        PUT_BYTES_MAX + PUT_BYTES_MAX / 16
-    } else {
-        PUT_BYTES_MAX
-    }
+    let bytes_max = put_bytes_max(&context.gateway.config);
+    if context.caller.payload().is_chunked() { bytes_max + bytes_max / 16 } else { bytes_max }
 }
 
 /// The key or part that a body overwrites, if it exists.
@@ -130,8 +127,9 @@ pub(crate) async fn store(
     replaced: OverwriteTarget<'_>,
 ) -> Result<StoredBody, S3Error> {
     let mut body = RequestBody::open(context, source)?;
-    if let Some(length) = body.length().filter(|length| *length > PUT_BYTES_MAX) {
-        return Err(S3Error::entity_too_large(length, PUT_BYTES_MAX));
+    let bytes_max = put_bytes_max(&context.gateway.config);
+    if let Some(length) = body.length().filter(|length| *length > bytes_max) {
+        return Err(S3Error::entity_too_large(length, bytes_max));
     }
 
     // The quota check takes up to two round trips, so it runs beside the body unless the client
@@ -260,10 +258,11 @@ async fn stream(
 ) -> Result<(WrittenBlocks, [u8; 16], DigestValues), S3Error> {
     let mut sink = begin(context, length, 0, options).await?;
     let (mut digests, mut received) = (BodyHasher::new(plan), 0);
+    let bytes_max = put_bytes_max(&context.gateway.config);
     while let Some(data) = sink.receive(body.next()).await? {
         received += data.len() as u64;
-        if received > PUT_BYTES_MAX {
-            return Err(S3Error::entity_too_large(received, PUT_BYTES_MAX));
+        if received > bytes_max {
+            return Err(S3Error::entity_too_large(received, bytes_max));
         }
         digests.update(&data);
         sink.push(data).await?;

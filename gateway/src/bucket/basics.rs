@@ -132,12 +132,14 @@ pub(crate) async fn create_bucket(
     Ok(response)
 }
 
-/// Rejects the name that MinIO reserves. Such a bucket would hide the paths of health checks.
+/// Rejects the names that AWS reserves or, in the drop-in mode, the one that MinIO does. Such a
+/// bucket would hide the paths of health checks.
 pub(super) fn check_new_name(context: &RequestContext, name: &BucketName) -> Result<(), S3Error> {
-    if context.gateway.config.minio.is_some() && name.as_str() == "minio" {
-        return Err(S3Error::invalid_bucket_name("minio"));
+    match context.gateway.config.minio {
+        Some(_) if name.as_str() == "minio" => Err(S3Error::invalid_bucket_name("minio")),
+        Some(_) => Ok(()),
+        None => Ok(name.check_unreserved()?),
     }
-    Ok(())
 }
 
 pub(super) fn bucket_arn(name: &BucketName) -> String {

@@ -11,6 +11,8 @@
 //! | Metadata and `response-*` parameters keep their bytes | [`header_text`] |
 //! | A result names only a checksum that the client asked for | [`shows_checksum`] |
 //! | `OPTIONS` without an origin succeeds | [`answers_plain_options`] |
+//! | A PUT, a part and a copy may have 5 TiB | [`put_bytes_max`] |
+//! | Deleting a key that has no object adds no marker | [`deletion_condition`] |
 //! | Every bucket has Veeam's two files | [`veeam`] |
 
 pub(crate) mod keys;
@@ -20,7 +22,9 @@ use auth::SignatureScheme;
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderValue, Method};
 use percent_encoding::{AsciiSet, percent_encode};
+use wire::limits::PUT_BYTES_MAX;
 use wire::object::checksum::{Checksum, ChecksumAlgorithm};
+use wire::om::WriteCondition;
 
 use crate::access::request::RequestContext;
 use crate::config::GatewayConfig;
@@ -28,6 +32,8 @@ use crate::protocol::object::headers::HeaderText;
 use crate::protocol::request::copy_source::COPY_SOURCE_HEADER;
 
 const STORAGE_CLASS: &str = "x-amz-storage-class";
+/// Maximum size of a PUT in bytes, as on MinIO.
+const MINIO_PUT_BYTES_MAX: u64 = 5 << 40;
 
 /// Returns the headers that an AWS client would have sent for the same request, or `None` if they
 /// are the same. The signature covers the original ones.
@@ -99,4 +105,18 @@ pub(crate) fn shows_checksum(
 /// default health check.
 pub(crate) fn answers_plain_options(config: &GatewayConfig) -> bool {
     config.minio.is_some()
+}
+
+/// Returns the maximum size in bytes of what one request writes or copies.
+pub(crate) fn put_bytes_max(config: &GatewayConfig) -> u64 {
+    if config.minio.is_some() { MINIO_PUT_BYTES_MAX } else { PUT_BYTES_MAX }
+}
+
+/// Returns the condition for the deletion of a key that the request does not make conditional. Our
+/// own clients copy histories, which can have two markers in a row.
+pub(crate) fn deletion_condition(context: &RequestContext) -> WriteCondition {
+    match context.gateway.config.minio {
+        Some(_) if !is_own_client(context) => WriteCondition::OnlyVisible,
+        _ => WriteCondition::None,
+    }
 }

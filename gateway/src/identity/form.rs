@@ -9,7 +9,7 @@ use crate::protocol::error::{S3Error, clip};
 use crate::protocol::query::Query;
 
 /// Maximum length of an ARN or a name in bytes, as on AWS.
-const NAME_BYTES_MAX: usize = 2048;
+pub(super) const NAME_BYTES_MAX: usize = 2048;
 
 /// A decoded form.
 pub(super) struct Form(Query);

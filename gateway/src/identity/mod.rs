@@ -156,8 +156,7 @@ async fn authenticate_form(
 
     let signed = SignedContent::Form(service, &parts, &context.target);
     let caller =
-        authenticate(&context.gateway, context.connection.sender, signed, context.received_ms)
-            .await?;
+        authenticate(&context.gateway, &context.connection, signed, context.received_ms).await?;
 
     context.connection.charge(&caller, context.parts.uri.path())?;
     let signer = caller.identity().cloned().zip(caller.signature());

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use auth::Action;
 use http::{HeaderMap, HeaderName};
 use rpc::service::CallError;
-use wire::limits::PUT_BYTES_MAX;
 use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::om::{
     BucketRef, CopyKey, CopyOptions, DataKey, Encryption, KeyAttributes, KeyFound, KeyInfo,
@@ -27,6 +26,7 @@ use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{BodySource, reject_body};
 use crate::body::store;
 use crate::drop_in;
+use crate::drop_in::put_bytes_max;
 use crate::object::commit::{CommittedObject, NewKey, commit_object, new_version_id};
 use crate::object::encryption;
 use crate::object::expiration::{EXPIRATION, of_object};
@@ -69,15 +69,15 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: BodySource)
         authorize_tags(context, &source, &bucket, &found.info, &parameters)?;
         check_before_body(context).await?;
 
-        let size = found.info.head.size;
+        let (size, bytes_max) = (found.info.head.size, put_bytes_max(&context.gateway.config));
         let too_large = || {
             S3Error::invalid_request(format!(
                 "The specified copy source is larger than the maximum allowable size for a copy \
-                 source: {PUT_BYTES_MAX}"
+                 source: {bytes_max}"
             ))
         };
         // An older version can be restored at any size, because that copies no bytes.
-        if size > PUT_BYTES_MAX && !parameters.is_in_place {
+        if size > bytes_max && !parameters.is_in_place {
             return Err(too_large());
         }
 
@@ -97,7 +97,7 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: BodySource)
                 continue;
             }
             Err(AttemptError::Call(CallError::Rejected(Rejection::CannotShare))) => {
-                if size > PUT_BYTES_MAX {
+                if size > bytes_max {
                     return Err(too_large());
                 }
                 copy_bytes(context, bucket.reference.clone(), found.clone(), &parameters).await?

@@ -90,9 +90,14 @@ async fn delete(
     context: &RequestContext,
     attempt: Attempt<'_>,
     bucket: &AuthorizedBucket,
-    keys: Vec<(KeyName, WriteCondition)>,
+    mut keys: Vec<(KeyName, WriteCondition)>,
     mut versions: Vec<Option<DeletedVersion>>,
 ) -> Result<KeysDeleted, CallError> {
+    for ((_, condition), version) in keys.iter_mut().zip(&versions) {
+        if *condition == WriteCondition::None && version.is_none() {
+            *condition = drop_in::deletion_condition(context);
+        }
+    }
     if versions.iter().all(Option::is_none) {
         versions.clear();
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use wire::ids::WriteId;
-use wire::limits::PUT_BYTES_MAX;
 use wire::object::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::om::{CommitPart, GetUpload, UploadInfo};
 
@@ -14,6 +13,7 @@ use crate::access::request::{RequestContext, detached};
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{BodySource, reject_body};
 use crate::body::store::{self, StoredBody};
+use crate::drop_in::put_bytes_max;
 use crate::object::copy::{open_source, read_source, set_source_version};
 use crate::object::encryption::open_upload;
 use crate::protocol::error::S3Error;
@@ -92,8 +92,9 @@ pub(crate) async fn upload_part_copy(
             return Err(S3Error::invalid_request(message));
         }
     };
-    if bytes.end - bytes.start > PUT_BYTES_MAX {
-        return Err(S3Error::entity_too_large(bytes.end - bytes.start, PUT_BYTES_MAX));
+    let bytes_max = put_bytes_max(&context.gateway.config);
+    if bytes.end - bytes.start > bytes_max {
+        return Err(S3Error::entity_too_large(bytes.end - bytes.start, bytes_max));
     }
     let length = bytes.end - bytes.start;
     store::check_quota(context, store::OverwriteTarget::Part(upload_id, part), length).await?;

@@ -89,13 +89,8 @@ async fn authenticate_form(
     let token = fields.get("x-amz-security-token").filter(|token| !token.is_empty());
     let token = token.map(|token| wire::om::Secret(token.to_owned()));
     let signed = Arc::new(SignedPolicy { presented, policy, token });
-    authenticate(
-        gateway,
-        context.connection.sender,
-        SignedContent::Policy(&signed),
-        context.received_ms,
-    )
-    .await
+    authenticate(gateway, &context.connection, SignedContent::Policy(&signed), context.received_ms)
+        .await
 }
 
 /// Responds as the form requests: with a redirect, a status or a document.

@@ -20,7 +20,9 @@ pub fn is_valid_document(kind: &str, bytes: &[u8]) -> bool {
         _ => xml::read(bytes, kind, xml::ELEMENTS_MAX).is_ok_and(|root| match kind {
             "BucketLoggingStatus" => logging::read(&root).is_ok(),
             "CORSConfiguration" => cors::read(&root).is_ok(),
-            "LifecycleConfiguration" => lifecycle::read(&root, || "id".to_owned()).is_ok(),
+            "LifecycleConfiguration" => {
+                lifecycle::read(root, lifecycle::RuleSyntax::Minio, || "id".to_owned()).is_ok()
+            }
             "ObjectLockConfiguration" => lock::read_configuration(&root).is_ok(),
             "Retention" => lock::read_retention(&root, 0).is_ok(),
             "Tagging" => tags::read(&root).is_ok(),

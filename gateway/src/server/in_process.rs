@@ -1,5 +1,5 @@
 //! Serves S3 to clients in this process, which need no port: replication, which reads its source
-//! like any client, and the import of a MinIO volume.
+//! like any client, provisioning, and the import of a MinIO volume.
 
 use std::io;
 use std::sync::{Arc, Weak};

@@ -98,7 +98,7 @@ impl FromRequestParts<Arc<Gateway>> for AuthenticatedRequest {
             Caller::Anonymous(PayloadMode::Unsigned)
         } else {
             let signed = SignedContent::Head(parts, &target);
-            authenticate(gateway, connection.sender, signed, received_ms).await?
+            authenticate(gateway, &connection, signed, received_ms).await?
         };
 
         // The caller pays for the connection and the head.

@@ -15,12 +15,11 @@ use serde_json::{Value, json};
 
 use crate::policy::minio::actions::{ActionPatterns, is_of_minio};
 use crate::policy::minio::only::calls_denied_by;
+use crate::policy::parse::IDENTITY_POLICY_BYTES_MAX;
 use crate::{Action, ActionScope, Policy};
 
 const ARN: &str = "arn:aws:s3:::";
 const USER_NAME: &str = "${aws:username}";
-/// Maximum size of a policy's JSON in bytes. MinIO accepts 20 KiB.
-const POLICY_BYTES_MAX: usize = 64 << 10;
 
 /// The condition keys that mean the same in both stores, and the prefixes of such keys.
 const KEYS: &str = "aws:CurrentTime aws:EpochTime aws:Referer aws:SecureTransport aws:SourceIp \
@@ -109,7 +108,7 @@ fn texts(value: &Value) -> Vec<String> {
 
 fn statements_of(policy: &Value) -> Result<Vec<MinioStatement>, TranslationError> {
     require(policy.is_object(), "it is not a policy")?;
-    require(policy.to_string().len() <= POLICY_BYTES_MAX, "it is too large")?;
+    require(policy.to_string().len() <= IDENTITY_POLICY_BYTES_MAX, "it is too large")?;
     let statements = items(&policy["Statement"]).iter().map(MinioStatement::deserialize);
     let statements: Result<_, _> = statements.collect();
     statements.map_err(|error| TranslationError(format!("a statement cannot be parsed: {error}")))

@@ -11,12 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use http::uri::Authority;
 use http_client::ClientTls;
+use krafka::auth::AuthConfig;
 use platform::task::AbortOnDropHandle;
 use redis::aio::MultiplexedConnection;
-use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};
-use rskafka::client::{ClientBuilder, Credentials, SaslConfig};
-use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OnceCell, watch};
@@ -24,6 +23,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use wire::om::{EventFormat, Target, TargetKind};
 
+use crate::kafka::{self, Topic};
 use crate::message::Message;
 use crate::retry::{AttemptError, Blame};
 use crate::tls::url_and_tls;
@@ -31,8 +31,6 @@ use crate::tls::url_and_tls;
 /// Maximum number of bytes that are read from one connection to NATS or Redis, or in one message of
 /// Kafka. An unbounded response would otherwise fill the memory.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// How long Kafka's client may retry internally.
-const KAFKA_RETRY_TIME: Duration = Duration::from_secs(1);
 /// How long the events on a new connection to plain NATS wait for an error. NATS acknowledges
 /// nothing, but it says so if the user may not publish to the subject.
 const NATS_ERROR_TIME: Duration = Duration::from_secs(1);
@@ -41,13 +39,16 @@ const NATS_ERROR_TIME: Duration = Duration::from_secs(1);
 pub(crate) struct Broker {
     kind: TargetKind,
     format: Option<EventFormat>,
+    /// The host of the first broker.
     host: String,
-    port: u16,
+    /// `HOST:PORT`. Kafka can have several, with commas between them.
+    address: String,
     /// The subject, stream or topic.
     channel: String,
     user: Option<String>,
     secret: Option<String>,
     tls: Option<Arc<dyn ClientTls>>,
+    kafka_security: AuthConfig,
     /// It is replaced by an empty cell after an error.
     connection: parking_lot::Mutex<Arc<OnceCell<Connection>>>,
 }
@@ -55,7 +56,7 @@ pub(crate) struct Broker {
 enum Connection {
     Nats { client: NatsClient, closed: CancellationToken, _relay: AbortOnDropHandle<()> },
     Redis { client: MultiplexedConnection, _driver: AbortOnDropHandle<()> },
-    Kafka(Vec<PartitionClient>),
+    Kafka(Topic),
 }
 
 struct NatsClient {
@@ -80,18 +81,22 @@ impl Drop for ConnectionGuard<'_> {
 impl Broker {
     pub(crate) fn new(Target { settings, secret, .. }: Target) -> anyhow::Result<Self> {
         let (url, tls) = url_and_tls(&settings)?;
-        let address: http::uri::Authority = url.authority.parse()?;
+        let brokers = url.authority.split(',').map(str::parse);
+        let brokers: Vec<Authority> = brokers.collect::<Result<_, _>>()?;
         let default_port = match settings.kind {
             TargetKind::Nats => 4222,
             TargetKind::Redis => 6379,
             _ => 9092,
         };
+        let address_of =
+            |it: &Authority| format!("{}:{}", it.host(), it.port_u16().unwrap_or(default_port));
         Ok(Self {
+            kafka_security: kafka::security(&settings, secret.as_ref().map(|it| it.0.as_str())),
             kind: settings.kind,
             format: settings.format,
-            host: address.host().to_owned(),
-            port: address.port_u16().unwrap_or(default_port),
-            channel: url.path.to_owned(),
+            host: brokers[0].host().to_owned(),
+            address: Vec::from_iter(brokers.iter().map(address_of)).join(","),
+            channel: url.channel().to_owned(),
             user: settings.user.clone(),
             secret: secret.map(|secret| secret.0),
             tls,
@@ -103,7 +108,7 @@ impl Broker {
         let cell = self.connection.lock().clone();
         let mut guard = ConnectionGuard(self, Some(cell.clone()));
         let connection = cell.get_or_try_init(|| self.connect()).await;
-        let connection = connection.with_context(|| format!("connect to {}", self.address()));
+        let connection = connection.with_context(|| format!("connect to {}", self.address));
         match connection.map_err(|error| AttemptError::of(Blame::Unreachable, error))? {
             Connection::Nats { client, closed, .. } => {
                 let sent = closed.run_until_cancelled(self.publish_to_nats(client, message)).await;
@@ -113,7 +118,7 @@ impl Broker {
                 let command = self.redis_command(&message);
                 command.exec_async(&mut client.clone()).await.map_err(anyhow::Error::from)?;
             }
-            Connection::Kafka(partitions) => publish_to_kafka(partitions, message).await?,
+            Connection::Kafka(topic) => topic.publish(message).await?,
         }
         guard.1 = None;
         Ok(())
@@ -130,16 +135,12 @@ impl Broker {
         command
     }
 
-    fn address(&self) -> String {
-        format!("{}:{}", self.host, self.port)
-    }
-
     fn tls_name(&self) -> &str {
         self.host.trim_matches(['[', ']'])
     }
 
     async fn open_stream(&self) -> std::io::Result<TcpStream> {
-        let stream = TcpStream::connect(self.address()).await?;
+        let stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -153,7 +154,12 @@ impl Broker {
                 let stream = http_client::handshake(&**tls, self.tls_name(), stream).await?;
                 self.connect_to_redis(stream).await
             }
-            _ => self.connect_to_kafka().await,
+            _ => {
+                let security = self.kafka_security.clone();
+                let topic =
+                    Topic::connect(&self.address, &self.channel, security, RESPONSE_BYTES_MAX);
+                topic.await.map(Connection::Kafka)
+            }
         }
     }
 
@@ -255,32 +261,6 @@ impl Broker {
         let _driver = AbortOnDropHandle::new(platform::task::spawn(driver));
         Ok(Connection::Redis { client, _driver })
     }
-
-    async fn connect_to_kafka(&self) -> anyhow::Result<Connection> {
-        let backoff =
-            rskafka::BackoffConfig { deadline: Some(KAFKA_RETRY_TIME), ..Default::default() };
-        let mut builder = ClientBuilder::new(vec![self.address()])
-            .client_id("ferrozone")
-            .max_message_size(RESPONSE_BYTES_MAX)
-            .backoff_config(backoff);
-        if let Some((user, password)) = self.user.clone().zip(self.secret.clone()) {
-            builder = builder.sasl_config(SaslConfig::Plain(Credentials::new(user, password)));
-        }
-        if let Some(tls) = &self.tls {
-            builder = builder.tls_config(tls.config()?);
-        }
-        let client = builder.build().await?;
-
-        let topic =
-            client.list_topics().await?.into_iter().find(|topic| topic.name == self.channel);
-        let mut partitions = Vec::new();
-        for number in topic.map(|topic| topic.partitions).unwrap_or_default() {
-            let handling = UnknownTopicHandling::Error;
-            partitions.push(client.partition_client(&self.channel, number, handling).await?);
-        }
-        ensure!(!partitions.is_empty(), "there is no topic {}", self.channel);
-        Ok(Connection::Kafka(partitions))
-    }
 }
 
 /// Joins the first connection of `listener` to `broker`, until either closes or the broker has sent
@@ -297,20 +277,4 @@ async fn relay_once(listener: Arc<TcpListener>, mut broker: TcpStream, closed: C
         _ = tokio::io::copy(&mut from_client, &mut to_broker) => {}
         _ = tokio::io::copy(&mut from_broker, &mut to_client) => {}
     }
-}
-
-/// All events of a key go to one partition, so they keep their order. The broker acknowledges when
-/// all in-sync replicas have the record.
-async fn publish_to_kafka(partitions: &[PartitionClient], message: Message) -> anyhow::Result<()> {
-    let digest = Sha256::digest(&message.key);
-    let partition = usize::from(u16::from_be_bytes([digest[0], digest[1]])) % partitions.len();
-    let now = rskafka::chrono::DateTime::from_timestamp_millis(wire::clock::now_ms() as i64);
-    let record = rskafka::record::Record {
-        key: Some(message.key.into_bytes()),
-        value: Some(message.body.to_vec()),
-        headers: [("id".to_owned(), message.id.into_bytes())].into(),
-        timestamp: now.unwrap_or_default(),
-    };
-    partitions[partition].produce(vec![record], Compression::NoCompression).await?;
-    Ok(())
 }

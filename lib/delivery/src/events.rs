@@ -110,6 +110,7 @@ pub async fn send_test_event(target: Target) -> Result<(), String> {
 pub(crate) struct Notifier {
     context: Arc<DeliveryContext>,
     target: Arc<EventTarget>,
+    target_name: String,
     rules: Vec<NotificationRule>,
     bucket: BucketName,
     bucket_id: BucketId,
@@ -127,7 +128,16 @@ impl Notifier {
     ) -> Self {
         let (bucket, owner) = (state.bucket.clone(), state.owner.clone());
         let filter = Box::new(|change: &mut Change| change.details = None);
-        Self { context, target, rules, bucket, bucket_id, owner, filter }
+        Self {
+            context,
+            target,
+            target_name: state.target.clone(),
+            rules,
+            bucket,
+            bucket_id,
+            owner,
+            filter,
+        }
     }
 
     /// Fails unless the rules' author may still list their prefixes.
@@ -172,8 +182,9 @@ impl Notifier {
         };
 
         let message = Message {
-            // The signature of a webhook separates its parts by dots.
-            id: format!("{}-{sequencer}", self.bucket.as_str().replace('.', "_")),
+            // Two targets can lead to one stream, which drops a repeated id. The signature of a
+            // webhook separates its parts by dots.
+            id: format!("{}-{sequencer}-{}", self.bucket, self.target_name).replace('.', "~"),
             key,
             body: body.to_string().into(),
             is_removal: matches!(change.event, EventType::Delete | EventType::LifecycleDelete),

@@ -6,7 +6,7 @@
 //!   worker       claims targets from OM every second, and runs a follower for each subscription
 //!   follower     reads the journal, delivers different keys in parallel, advances the cursor
 //!   retry        when to try again, and when to dead-letter a key
-//!   events       a change as AWS's record; `webhook` and `broker` send it as a `message`
+//!   events       a change as AWS's record; `webhook`, `broker` and `kafka` send it as a `message`
 //!   minio        a change as MinIO's record
 //!   alert        a message for operators, which `node` composes
 //!   replication  a change as "compare this key", which the crate `mirror` does
@@ -31,6 +31,8 @@ mod broker_disabled;
 mod context;
 mod events;
 mod follower;
+#[cfg(feature = "brokers")]
+mod kafka;
 mod message;
 pub mod minio;
 mod replication;

@@ -3,10 +3,11 @@
 //! The source is read through the gateway's own S3 service, with temporary credentials of the
 //! access key that has set the rules. So nothing is replicated that this key could not read now.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use http_client::Proxy;
 use mirror::remote::RemoteBucket;
 use mirror::replica::{KeyReplication, ReplicaTarget, within_timeout};
 use mirror::source::NeedsCustomerKey;
@@ -58,6 +59,8 @@ pub(crate) struct RemoteTarget {
     bucket: String,
     shared: ReplicaTarget,
     turns: Semaphore,
+    /// Logs that it lacks conditional writes.
+    unconditional_warning: Once,
 }
 
 fn client_config(endpoint: &str) -> anyhow::Result<Config> {
@@ -75,13 +78,14 @@ impl RemoteTarget {
         config.credentials =
             keys.map(|(access_key, secret)| Credentials::new(access_key, &secret.0));
         config.region = settings.region.clone().unwrap_or(config.region);
-        config.tls = tls;
+        (config.tls, config.proxy) = (tls, Proxy::of_environment(&config.endpoint));
 
         Ok(Self {
             client: S3Client::new(config),
             bucket: url.path.to_owned(),
             shared: ReplicaTarget::new(settings.bandwidth),
             turns: Semaphore::new(CONCURRENT_KEYS_MAX),
+            unconditional_warning: Once::new(),
         })
     }
 }
@@ -302,10 +306,24 @@ impl Replicator {
                 is_to_ferrozone,
             };
             let _turn = target.turns.acquire().await;
-            match replication.run().await {
+            let outcome = replication.run().await;
+            if target.client.lacks_conditions() {
+                target.unconditional_warning.call_once(|| {
+                    tracing::warn!(
+                        endpoint = %target.client.endpoint(),
+                        "a replication target lacks conditional writes, so each object is checked \
+                         just before it is written. A replica can cover a version that another \
+                         client writes there at that moment"
+                    );
+                });
+            }
+            match outcome {
                 Ok(()) => Ok(true),
                 Err(error) if error.downcast_ref::<NeedsCustomerKey>().is_some() => {
                     Err(AttemptError::new(Blame::Permanent, NEEDS_CUSTOMER_KEY))
+                }
+                Err(error) if error.downcast_ref().is_some_and(s3_client::Error::is_throttling) => {
+                    Err(AttemptError::of(Blame::Unreachable, error))
                 }
                 // The target has responded to `prepare` in this round, so it is not down.
                 Err(error) => Err(AttemptError::of(Blame::Message, error)),

@@ -26,7 +26,7 @@ const DOUBLINGS_MAX: usize = 16;
 /// The cause of a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Blame {
-    /// The message did not reach the target, so the key is not the cause.
+    /// The target was unreachable or throttling, so the key is not the cause.
     Unreachable,
     /// The cause may be the target or the key.
     Unknown,

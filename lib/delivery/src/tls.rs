@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use http_client::{ClientTls, TrustStore, system_authorities};
+use http_client::{Authorities, ClientTls};
 use wire::om::{TargetSettings, TargetUrl};
 
 /// Returns the parts of a target's URL, and its TLS if the URL asks for that.
@@ -13,11 +13,8 @@ pub(crate) fn url_and_tls(
     let url = settings.split_url().context("the target's URL is invalid")?;
     let store = match &settings.authorities {
         _ if !url.has_tls => return Ok((url, None)),
-        Some(pem) => TrustStore::of_pem(pem, "the target's authorities")?,
-        None => {
-            let file = system_authorities();
-            TrustStore::open(&file.context("this machine has no trusted CA certificates")?, None)?
-        }
+        Some(pem) => Authorities::of_pem(pem, "the target's settings")?,
+        None => Authorities::of_system()?,
     };
-    Ok((url, Some(store)))
+    Ok((url, Some(store.into_tls(None))))
 }

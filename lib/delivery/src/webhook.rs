@@ -12,7 +12,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Builder;
 use http::{HeaderValue, Method, Request, StatusCode};
-use http_client::{Client, Config};
+use http_client::{Client, Config, Proxy};
 use sha2::Sha256;
 use wire::om::{Secret, Target};
 
@@ -44,7 +44,9 @@ impl Webhook {
         let (url, tls) = url_and_tls(&target.settings)?;
         let scheme = if url.has_tls { "https" } else { "http" };
         let endpoint = format!("{scheme}://{}", url.authority).parse()?;
-        let config = Config { tls, requests_max: CONCURRENT_EVENTS_MAX, ..Config::default() };
+        let proxy = Proxy::of_environment(&endpoint);
+        let config =
+            Config { tls, proxy, requests_max: CONCURRENT_EVENTS_MAX, ..Config::default() };
 
         // The libraries of Standard Webhooks decode a secret with this prefix.
         let key = target.secret.as_ref().map(|Secret(secret)| {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::Request;
-use http::header::HOST;
+use http::header::{HOST, PROXY_AUTHORIZATION, USER_AGENT};
 use http::response::Parts;
+use http::{HeaderValue, Request};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper_util::client::legacy::{self, connect::capture_connection};
@@ -17,11 +17,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use crate::error::io_cause;
-use crate::{Body, ClientTls, Dial, Endpoint, Error, Pool, PoolConfig};
+use crate::{Body, ClientTls, Dial, Endpoint, Error, Pool, PoolConfig, Proxy};
 
 /// A body with more bytes than this may still be in transit when an error response arrives. The
 /// server may not read the rest, so the connection is not used again.
 const EARLY_ERROR_BYTES: u64 = 64 << 10;
+
+/// The `User-Agent` of a request that has none.
+const AGENT: &str = concat!("ferrozone/", env!("CARGO_PKG_VERSION"));
+/// How long an idle connection is kept, and how long a silent one waits for a keepalive probe. A NAT
+/// forgets connections without telling either side.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of a [`Client`].
 #[derive(Debug, Clone)]
@@ -30,6 +36,8 @@ pub struct Config {
     pub tls: Option<Arc<dyn ClientTls>>,
     /// Opens the connections instead of TCP.
     pub dial: Option<Arc<dyn Dial>>,
+    /// The forward proxy, if the server is reached through one.
+    pub proxy: Option<Proxy>,
     /// Maximum number of concurrent requests. Further ones wait.
     pub requests_max: usize,
     /// Maximum time to open a TCP connection.
@@ -44,6 +52,7 @@ impl Default for Config {
         Self {
             tls: None,
             dial: None,
+            proxy: None,
             requests_max: 16,
             connect_timeout: Duration::from_secs(10),
             response_timeout: Duration::from_secs(60),
@@ -68,12 +77,12 @@ impl Client {
             tls: config.tls.clone(),
             connect_timeout: config.connect_timeout,
             tcp_timeout: None,
-            idle_timeout: None,
+            idle_timeout: Some(IDLE_TIMEOUT),
             // A connection returns to the pool a moment after its response has ended, and the next
             // request may open another meanwhile. Both are kept, so that this does not repeat.
             idle_per_host_max: 2 * requests_max,
         };
-        let pool = Pool::with_dial(settings, config.dial.clone());
+        let pool = Pool::with_route(settings, config.dial.clone(), config.proxy.clone());
         Self { endpoint, config, pool, permits: Arc::new(Semaphore::new(requests_max)) }
     }
 
@@ -84,9 +93,24 @@ impl Client {
 
     /// Sends a request and waits for the head of the response, whatever its status is. Only the
     /// path and the query of the request's URI count.
-    pub async fn send(&self, mut request: Request<Body>) -> Result<Response, Error> {
-        *request.uri_mut() = self.endpoint.join(request.uri());
-        request.headers_mut().entry(HOST).or_insert_with(|| self.endpoint.authority().clone());
+    pub async fn send(&self, request: Request<Body>) -> Result<Response, Error> {
+        self.send_to(&self.endpoint, request).await
+    }
+
+    /// Like [`Self::send`], but to another host of the same service.
+    pub async fn send_to(
+        &self,
+        endpoint: &Endpoint,
+        mut request: Request<Body>,
+    ) -> Result<Response, Error> {
+        *request.uri_mut() = endpoint.join(request.uri());
+        let headers = request.headers_mut();
+        headers.entry(HOST).or_insert_with(|| endpoint.authority().clone());
+        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
+        // Inside a tunnel, the server would get the proxy's password.
+        let proxy = self.config.proxy.as_ref().filter(|_| !endpoint.is_https());
+        headers.extend(proxy.and_then(Proxy::authorization).map(|it| (PROXY_AUTHORIZATION, it)));
+
         let is_large = request.body().size_hint().lower() > EARLY_ERROR_BYTES;
         let connection = is_large.then(|| capture_connection(&mut request));
 
@@ -94,7 +118,7 @@ impl Client {
         let limit = self.config.response_timeout;
         let response = timeout(limit, self.pool.send(request)).await;
         let response = response.map_err(|_| Error::Timeout(limit))?;
-        let (head, body) = response.map_err(|error| self.classify(error))?.into_parts();
+        let (head, body) = response.map_err(|error| self.classify(endpoint, error))?.into_parts();
 
         if !head.status.is_success()
             && let Some(connection) = connection
@@ -107,7 +131,7 @@ impl Client {
         Ok(Response { head, body, timeout: limit, permit })
     }
 
-    fn classify(&self, error: legacy::Error) -> Error {
+    fn classify(&self, endpoint: &Endpoint, error: legacy::Error) -> Error {
         if !error.is_connect() {
             return Error::transport(error);
         }
@@ -115,7 +139,7 @@ impl Client {
         let source = io_cause(&error);
         match source.kind() {
             io::ErrorKind::TimedOut => Error::Timeout(self.config.connect_timeout),
-            _ => Error::Connect { address: self.endpoint.to_string(), source },
+            _ => Error::Connect { address: endpoint.to_string(), source },
         }
     }
 }

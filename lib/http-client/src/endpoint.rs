@@ -23,7 +23,7 @@ pub struct InvalidEndpoint {
 }
 
 /// A parsed endpoint URL.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     uri: Uri,
     is_https: bool,
@@ -51,6 +51,13 @@ impl Endpoint {
     /// Returns the value of the `Host` header.
     pub fn authority(&self) -> &HeaderValue {
         &self.authority
+    }
+
+    /// Returns the same scheme and port on another host, or `None` if that is not a host name.
+    pub fn with_host(&self, host: &str) -> Option<Self> {
+        let scheme = if self.is_https { "https" } else { "http" };
+        let endpoint: Self = format!("{scheme}://{host}:{}", self.port).parse().ok()?;
+        (endpoint.host == host).then_some(endpoint)
     }
 
     /// Returns the URL of the path and query of `target` at this server.

@@ -10,7 +10,7 @@ use crate::system;
 
 /// For each setting: its S3 subresource, its field in `.metadata.bin`, and the file that held it
 /// before May 2020.
-const SETTINGS: [(&str, &str, Option<&str>); 9] = [
+const SETTINGS: [(&str, &str, Option<&str>); 10] = [
     ("versioning", "VersioningConfigXML", None),
     ("object-lock", "ObjectLockConfigXML", Some("object-lock.xml")),
     ("policy", "PolicyConfigJSON", Some("policy.json")),
@@ -19,6 +19,8 @@ const SETTINGS: [(&str, &str, Option<&str>); 9] = [
     ("encryption", "EncryptionConfigXML", Some("bucket-encryption.xml")),
     ("notification", "NotificationConfigXML", Some("notification.xml")),
     ("replication", "ReplicationConfigXML", None),
+    // Only the fork Silo has this one.
+    ("cors", "CorsConfigXML", None),
     ("quota", "QuotaConfigJSON", Some("quota.json")),
 ];
 const LOCK_ENABLED: &str = "<ObjectLockConfiguration>\
@@ -39,7 +41,7 @@ pub struct Bucket {
 #[derive(Clone, Debug, Default)]
 pub struct BucketSettings {
     /// The documents that are set, by S3 subresource: `versioning`, `object-lock`, `policy`,
-    /// `lifecycle`, `tagging`, `encryption`, `notification` and `replication`. `quota` is the JSON
+    /// `lifecycle`, `tagging`, `encryption`, `notification`, `replication` and `cors`. `quota` is the JSON
     /// of MinIO's admin API.
     pub documents: BTreeMap<&'static str, String>,
 }

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::drive::SYSTEM_BUCKET;
 use crate::error::{Error, Result};
 use crate::listing::Walk;
+use crate::revocation::Revocations;
 use crate::store::Store;
 use crate::system;
 
@@ -100,6 +101,7 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
     files.insert("policies.json", built_in_policies());
 
     let (mut total_bytes, mut parser) = (0, BoundedParser::default());
+    let mut revocations = Revocations::default();
     let root_password = store.keyring.secrets.root_password.as_deref();
     for_each_entity(store, |Entity { export, name, path, content }| {
         let content = content?;
@@ -114,6 +116,10 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
         let content = store.keyring.open_configuration(&path, content);
         let content = content.map_err(|it| system::locate(&path, it))?;
         let stored = parser.parse(&content).filter(Value::is_object);
+        let noted = stored.as_ref().map(|stored| revocations.note(export, &name, stored));
+        if noted.transpose().map_err(|it| system::locate(&path, it))? == Some(true) {
+            return Ok(());
+        }
         let (export, name) = match stored.as_ref().and_then(service_account_key) {
             Some(key) if export != "svcaccts.json" => ("svcaccts.json", key.to_owned()),
             _ => (export, name),
@@ -137,6 +143,8 @@ pub(crate) fn export(store: &Arc<Store>) -> Result<BTreeMap<&'static str, Value>
             exported.map_err(|it| system::locate(&path, it))?;
         Ok(())
     })?;
+    revocations.apply(&mut files)?;
+    add_silos_policy(&mut files);
     Ok(files)
 }
 
@@ -194,6 +202,21 @@ fn built_in_policies() -> Value {
         "readwrite": policy(&[on_objects(&["s3:*"])]),
         "writeonly": policy(&[on_objects(&["s3:PutObject"])]),
     })
+}
+
+/// Adds the one built-in policy for S3 that only the fork Silo has, if a mapping refers to it.
+fn add_silos_policy(files: &mut BTreeMap<&str, Value>) {
+    const NAME: &str = "consolereadonly";
+    let mappings = ["user_mappings.json", "group_mappings.json"].map(|it| files[it].as_object());
+    let mappings = mappings.into_iter().flatten().flat_map(|all| all.values());
+    let mut names = mappings.filter_map(|it| it["policy"].as_str()).flat_map(|it| it.split(','));
+    if names.any(|name| name.trim() == NAME) && files["policies.json"][NAME].is_null() {
+        let actions = ["s3:GetBucketLocation", "s3:GetObject", "s3:ListBucket"];
+        let statement =
+            json!({"Effect": "Allow", "Action": actions, "Resource": ["arn:aws:s3:::*"]});
+        files.entry("policies.json").or_default()[NAME] =
+            json!({"Version": "2012-10-17", "Statement": [statement]});
+    }
 }
 
 /// Releases since late 2021 wrap a policy in a document with its dates.

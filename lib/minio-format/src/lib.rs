@@ -24,6 +24,7 @@ mod object;
 mod plain;
 mod quorum;
 mod record;
+mod revocation;
 mod s2;
 mod store;
 mod stream;
@@ -151,6 +152,15 @@ impl Deployment {
     /// additional field `isUnverified`. The caller must report it.
     pub fn iam(&self) -> Result<BTreeMap<&'static str, serde_json::Value>> {
         iam::export(&self.0)
+    }
+
+    /// Returns the server's settings that `mc admin config set` has stored. Each has the name of the
+    /// variable that overrides it, such as `MINIO_API_ROOT_ACCESS`.
+    ///
+    /// # Errors
+    /// If their file cannot be read or decrypted.
+    pub fn settings(&self) -> Result<BTreeMap<String, String>> {
+        system::settings(&self.0)
     }
 
     /// Returns a SHA-256 in hexadecimal of the buckets, settings, versions and users. Restarts,

@@ -1,6 +1,9 @@
 //! Reads MinIO's own files in `.minio.sys`. They are objects like any other, and need a quorum too.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
+use serde_json::Value;
 
 use crate::drive::SYSTEM_BUCKET;
 use crate::error::{Error, Result};
@@ -37,6 +40,25 @@ pub(crate) fn content(
         }
     };
     read().map_err(|error| locate(path, error))
+}
+
+/// Returns what `mc admin config set` has stored, by the names of the variables that override it.
+pub(crate) fn settings(store: &Store) -> Result<BTreeMap<String, String>> {
+    const PATH: &str = "config/config.json";
+    let Some(content) = read(store, PATH)? else { return Ok(BTreeMap::new()) };
+    let content = store.keyring.open_configuration(PATH, content).map_err(|it| locate(PATH, it))?;
+    let stored: Value = serde_json::from_slice(&content)
+        .map_err(|_| locate(PATH, Error::corrupt("the file is malformed")))?;
+
+    let mut settings = BTreeMap::new();
+    for (section, targets) in stored.as_object().into_iter().flatten() {
+        for entry in targets["_"].as_array().into_iter().flatten() {
+            if let Some((key, value)) = entry["key"].as_str().zip(entry["value"].as_str()) {
+                settings.insert(format!("MINIO_{section}_{key}").to_uppercase(), value.to_owned());
+            }
+        }
+    }
+    Ok(settings)
 }
 
 pub(crate) fn locate(path: &str, error: Error) -> Error {

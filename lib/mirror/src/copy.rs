@@ -2,9 +2,8 @@
 //! settings, object lock and modification time. If the target is Ferrozone, the storage class and
 //! the checksum are preserved too.
 //!
-//! The data is streamed, so memory use does not depend on the object's size. A multipart object is
-//! uploaded with the same part boundaries, so that the copy gets the same ETag, which proves that
-//! the content is equal.
+//! The data is streamed, so memory use does not depend on the object's size. `content` sends it, and
+//! `parts` copies what needs a multipart upload.
 //!
 //! Invariants:
 //! * Writes are conditional (`If-Match` or `If-None-Match`) on the target object that the caller
@@ -12,44 +11,33 @@
 //!   duplicate version.
 //! * Encryption and object lock are set by the same request that creates the copy. A target that
 //!   cannot apply them rejects it, so a copy is never stored unencrypted or unlocked by accident.
-//! * The last bytes of a body are sent only after the source has ended it without an error. A
-//!   server stores an object as soon as it has the announced length, so a later error, such as a
-//!   failed checksum, could not stop it.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::{fmt, io};
 
 use anyhow::{Context, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use http::header::{
-    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, ETAG,
-    EXPIRES, IF_MATCH, IF_NONE_MATCH,
+    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
+    CONTENT_TYPE, ETAG, EXPIRES, IF_MATCH, IF_NONE_MATCH,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
-use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use s3_client::{Error, Payload, S3Client, UploadedPart, VersionEntry, etag_of_parts};
+use s3_client::{CONTENT_MD5, Error, S3Client, VersionEntry, md5_header};
+use wire::limits::{PUT_BYTES_MAX, USER_METADATA_BYTES_MAX};
 use wire::om::{COPY_HEADER, REPLICA_HEADER, StorageClass, encryption_key_name};
 
 use crate::Location;
 use crate::bandwidth::Transfer;
+use crate::content::Content;
 use crate::listing::{id_of, time_of};
 use crate::lock::VersionLock;
 use crate::origin::{ORIGIN, SOURCE_ETAG, SOURCE_ID, SOURCE_LOCATION, SOURCE_TIME, SourceBucket};
 use crate::source::{Source, SourceObject};
+use crate::unmarked::Crowded;
 use crate::uploads::AbandonedUploads;
 
-/// Objects up to this length in bytes are held in memory, so that a request can be sent again.
-const SHORT_BYTES: u64 = 1 << 20;
-/// Maximum number of parts of one object that are copied concurrently.
-const CONCURRENT_PARTS_MAX: usize = 4;
-/// Maximum length of an object's own metadata in S3, in bytes.
-const METADATA_BYTES_MAX: usize = 2048;
-const METADATA: &str = "x-amz-meta-";
+pub(crate) const METADATA: &str = "x-amz-meta-";
 /// The header of [`wire::om::REPLICA_METADATA`].
 pub(crate) const REPLICA_OF: &str = "x-amz-meta-ferrozone-replica-of";
 /// The header that selects the method of server-side encryption.
@@ -65,7 +53,7 @@ pub const CHECKSUM_TYPE: &str = "x-amz-checksum-type";
 pub const PARTS_COUNT: &str = "x-amz-mp-parts-count";
 /// The header of an object that has tags.
 pub const TAG_COUNT: &str = "x-amz-tagging-count";
-const TRUE: HeaderValue = HeaderValue::from_static("true");
+pub(crate) const TRUE: HeaderValue = HeaderValue::from_static("true");
 /// The header by which Ferrozone lets a copy keep its time. Other servers ignore it.
 const LAST_MODIFIED: &str = "x-amz-ferrozone-last-modified";
 /// Accompanies [`LAST_MODIFIED`] with the time of the version's rename.
@@ -82,7 +70,7 @@ pub const SYSTEM_METADATA: [HeaderName; 7] = [
     HeaderName::from_static("x-amz-website-redirect-location"),
 ];
 /// Checksums of a whole object. The target compares one with what arrives, and keeps it.
-const CHECKSUMS: [&str; 5] = [
+pub(crate) const CHECKSUMS: [&str; 5] = [
     "x-amz-checksum-crc64nvme",
     "x-amz-checksum-crc32c",
     "x-amz-checksum-crc32",
@@ -96,7 +84,7 @@ pub const WOULD_BE_LOCKED: &str = "the target's default retention in compliance 
 
 /// The error of a multipart copy whose parts do not have the source's ETag.
 #[derive(Debug)]
-struct PartsMismatch;
+pub(crate) struct PartsMismatch;
 
 impl fmt::Display for PartsMismatch {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -137,6 +125,8 @@ pub struct VersionCopier<'a> {
     pub copies_times: &'a AtomicBool,
     /// Whether the target is a Ferrozone. Other servers may reject the kinds of checksums it has.
     pub is_to_ferrozone: bool,
+    /// Whether the target is known to accept a PUT above 5 GiB, as the drop-in mode does.
+    pub has_large_puts: bool,
     /// Whether copies get the storage classes of their sources, as far as Ferrozone has these.
     pub copies_classes: bool,
     /// How copies record their source.
@@ -145,6 +135,45 @@ pub struct VersionCopier<'a> {
     pub abandoned: &'a AbandonedUploads,
     /// Applies the bandwidth limit and tracks progress.
     pub transfer: Arc<Transfer>,
+}
+
+/// How one attempt makes a copy. It changes if the target rejects that.
+#[derive(Clone, Copy)]
+struct CopyForm {
+    copies_time: bool,
+    /// Whether the copy has our metadata about its source.
+    has_origin: bool,
+    /// Whether a multipart object is read part by part.
+    keeps_parts: bool,
+    /// Whether it may be sent in one request.
+    fits_put: bool,
+}
+
+/// A copy that is about to be written.
+pub(crate) struct CopyRequest<'a> {
+    pub(crate) version: &'a VersionEntry,
+    pub(crate) to: Location<'a>,
+    /// The headers that describe the copy.
+    pub(crate) headers: HeaderMap,
+    /// The headers of the request that makes it visible.
+    pub(crate) condition: HeaderMap,
+}
+
+/// Returns whether the response for a part has that part's ETag, as Ceph's does, and not the object's.
+pub(crate) fn has_part_etag(headers: &HeaderMap) -> bool {
+    headers.get(ETAG).is_some_and(|etag| !etag.as_bytes().contains(&b'-'))
+}
+
+/// Fails if a response is about an object that has replaced this version.
+pub(crate) fn require_listed(version: &VersionEntry, headers: &HeaderMap) -> anyhow::Result<()> {
+    let etag = headers.get(ETAG).and_then(|etag| etag.to_str().ok());
+    let is_listed =
+        etag.is_none_or(|etag| etag.trim_matches('"') == version.etag.trim_matches('"'));
+    ensure!(
+        id_of(version) != "null" || is_listed,
+        "it has changed since it was listed, and the next run will copy it"
+    );
+    Ok(())
 }
 
 impl VersionCopier<'_> {
@@ -167,17 +196,33 @@ impl VersionCopier<'_> {
         to: Location<'_>,
         current: Option<&str>,
     ) -> anyhow::Result<Option<String>> {
-        let refuses_time = |error: &Error| {
-            error.s3().is_some_and(|error| {
-                error.code == "AccessDenied" && error.message.contains(LAST_MODIFIED)
-            })
+        let mut form = CopyForm {
+            copies_time: self.copies_times.load(Ordering::Relaxed),
+            has_origin: true,
+            keeps_parts: true,
+            fits_put: self.has_large_puts || version.size_bytes <= PUT_BYTES_MAX,
         };
-        match self.add_once(version, to, current, self.copies_times.load(Ordering::Relaxed)).await {
-            Err(error) if error.downcast_ref().is_some_and(refuses_time) => {
-                self.copies_times.store(false, Ordering::Relaxed);
-                self.add_once(version, to, current, false).await
+        loop {
+            let added = self.add_once(version, to, current, form).await;
+            let response =
+                added.as_ref().err().and_then(|error| error.downcast_ref::<Error>()?.s3());
+            let Some(response) = response else { return added };
+
+            let cause = match response.code.as_str() {
+                "AccessDenied" if response.message.contains(LAST_MODIFIED) => {
+                    self.copies_times.store(false, Ordering::Relaxed);
+                    &mut form.copies_time
+                }
+                "MetadataTooLarge" => &mut form.has_origin,
+                // MinIO cannot return the parts of an object whose part numbers have gaps, and R2
+                // accepts only parts of equal length.
+                "InvalidPartNumber" | "InvalidPart" | "EntityTooSmall" => &mut form.keeps_parts,
+                "EntityTooLarge" => &mut form.fits_put,
+                _ => return added,
+            };
+            if !std::mem::take(cause) {
+                return added;
             }
-            added => added,
         }
     }
 
@@ -186,16 +231,15 @@ impl VersionCopier<'_> {
         version: &VersionEntry,
         to: Location<'_>,
         current: Option<&str>,
-        copies_time: bool,
+        form: CopyForm,
     ) -> anyhow::Result<Option<String>> {
-        // These headers go with the request that makes the version visible.
         let mut condition = HeaderMap::new();
         condition.insert(COPY_HEADER, TRUE);
         if let CopyProvenance::Replica(_) = self.provenance {
             condition.insert(REPLICA_HEADER, TRUE);
         }
         if let Some(time) = time_of(version).filter(|time| time.as_second() >= 0)
-            && copies_time
+            && form.copies_time
         {
             condition.insert(LAST_MODIFIED, HeaderValue::from_str(&time.to_string())?);
             if let Some(renamed) = &version.renamed {
@@ -214,206 +258,99 @@ impl VersionCopier<'_> {
         }
 
         // The ETag of a multipart object ends with a hyphen and the number of parts.
-        let parts = version
-            .etag
-            .trim_matches('"')
-            .split_once('-')
-            .and_then(|(_, parts)| parts.parse().ok());
-        let whole = async |object: SourceObject| {
-            let headers = self.headers(version, &object.headers).await?;
-            self.add_whole(version, object, to, headers, condition.clone()).await
-        };
-        let Some(parts): Option<u16> = parts else {
-            return whole(self.read(version, None).await?).await.map(Some);
-        };
+        let parts = version.etag.trim_matches('"').split_once('-');
+        let parts =
+            parts.and_then(|(_, parts)| parts.parse::<u16>().ok()).filter(|_| form.keeps_parts);
+        let mut object = self.read(version, parts.and(Some(1))).await?;
+        if parts.is_some() && has_part_etag(&object.headers) {
+            // An open response takes a connection, so it must not wait for another request.
+            drop(object);
+            let mut head = self.source.head(self.bucket, version).await?;
+            require_listed(version, &head)?;
+            head.remove(CONTENT_LENGTH);
+            head.remove(ETAG);
+            object = self.read(version, Some(1)).await?;
+            object.headers.extend(head);
+        }
 
-        let in_parts = async {
-            let first = self.read(version, Some(1)).await?;
-            // Some servers cannot return single parts, and send the whole object.
-            let count = first.headers.get(PARTS_COUNT);
-            if count.is_none_or(|count| *count != *parts.to_string()) {
-                return whole(first).await;
+        let mut headers = self.headers(version, &object.headers).await?;
+        if !form.has_origin {
+            let is_mirrored = matches!(self.provenance, CopyProvenance::Mirrored(_));
+            ensure!(
+                is_mirrored || Crowded::of(&object.headers).is_some(),
+                "the target has no room in the metadata to record where the replica is from"
+            );
+            for name in ORIGIN.into_iter().chain([REPLICA_OF]) {
+                headers.remove(name);
             }
-            let headers = self.headers(version, &first.headers).await?;
-            self.add_parts(version, parts, first, to, headers, condition.clone()).await
-        };
+        }
+        let request = CopyRequest { version, to, headers, condition };
 
-        // MinIO cannot return the parts of an object whose part numbers have gaps.
-        let lacks_part = |error: &Error| error.s3().is_some_and(|e| e.code == "InvalidPartNumber");
-        match in_parts.await {
-            Err(error) if error.downcast_ref().is_some_and(lacks_part) => {
-                whole(self.read(version, None).await?).await.map(Some)
-            }
-            added => added.map(Some),
+        // Some servers ignore the part number, and some count the parts in every response.
+        let is_whole = object.length() == Some(version.size_bytes);
+        let count = object.headers.get(PARTS_COUNT).and_then(|it| it.to_str().ok()?.parse().ok());
+        if let Some(parts) =
+            parts.filter(|parts| count == Some(*parts) && (*parts == 1 || !is_whole))
+        {
+            return self.add_parts(request, parts, object).await.map(Some);
+        }
+
+        // A server may also return a part without counting them.
+        let object =
+            if is_whole || parts.is_none() { object } else { self.read(version, None).await? };
+        ensure!(
+            object.length() == Some(version.size_bytes),
+            "the length that the source sent differs from its listing"
+        );
+        match form.fits_put {
+            true => self.add_whole(request, object).await.map(Some),
+            false => self.add_cut(request, object).await.map(Some),
         }
     }
 
-    /// Starts to read a version, or a part of it. Fails if a client has replaced it.
-    async fn read(
+    /// Starts to read a version, or a part of it. Fails if the response shows that a client has
+    /// replaced it.
+    pub(crate) async fn read(
         &self,
         version: &VersionEntry,
         part: Option<u16>,
     ) -> anyhow::Result<SourceObject> {
         let object = self.source.read(self.bucket, version, part).await?;
-        let etag = object.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
-        let is_listed = |etag: &str| etag.trim_matches('"') == version.etag.trim_matches('"');
-        ensure!(
-            id_of(version) != "null" || etag.is_none_or(is_listed),
-            "it has changed since it was listed, and the next run will copy it"
-        );
+        if part.is_none() || !has_part_etag(&object.headers) {
+            require_listed(version, &object.headers)?;
+        }
         Ok(object)
     }
 
     async fn add_whole(
         &self,
-        version: &VersionEntry,
+        CopyRequest { version, to, mut headers, condition }: CopyRequest<'_>,
         object: SourceObject,
-        to: Location<'_>,
-        mut headers: HeaderMap,
-        condition: HeaderMap,
     ) -> anyhow::Result<String> {
-        let length = object.length();
-        ensure!(
-            length == Some(version.size_bytes),
-            "the length that the source sent differs from its listing"
-        );
-
-        // Send a checksum of the whole object if there is one, so that the target verifies it.
+        // The target verifies a digest of the whole object. Every server knows MD5, but only some
+        // know the checksums, which Ferrozone also keeps.
         let found = &object.headers;
         let is_composite = found.get(CHECKSUM_TYPE).is_some_and(|kind| kind == "COMPOSITE");
-        let checksum =
-            CHECKSUMS.into_iter().find_map(|name| Some((name, found.get(name)?.clone())));
-        let md5 = hex::decode(version.etag.trim_matches('"')).ok().filter(|md5| md5.len() == 16);
-        if let Some((name, value)) =
-            checksum.filter(|(_, value)| !is_composite && !value.as_bytes().contains(&b'-'))
-        {
-            headers.insert(name, value);
-        } else if let Some(md5) = md5.filter(|_| !is_encrypted(found)) {
-            headers.insert("content-md5", HeaderValue::from_str(&STANDARD.encode(md5))?);
-        }
-
-        headers.extend(condition);
-        let (payload, failure) = self.payload(object).await?;
-        let stored = self.target.put_object_with(to.bucket, to.key, payload, headers).await;
-        let stored = stored.map_err(|error| failure.or(error))?;
-        stored.etag().map(str::to_owned).context("the target stored an object without an ETag")
-    }
-
-    /// Copies an object in the parts in which it was sent, so that it gets the same ETag.
-    async fn add_parts(
-        &self,
-        version: &VersionEntry,
-        parts: u16,
-        first: SourceObject,
-        to: Location<'_>,
-        mut headers: HeaderMap,
-        mut condition: HeaderMap,
-    ) -> anyhow::Result<String> {
-        let (bucket, key) = (to.bucket, to.key);
-        let is_encrypted = is_encrypted(&first.headers);
-        self.add_checksum_of_parts(version, &first.headers, &mut headers, &mut condition).await?;
-
-        // An upload that is there already may be another client's, with other metadata.
-        let id = self.target.create_multipart_upload(bucket, key, headers).await?;
-        let upload = self.abandoned.watch(to, &id);
-
-        let mut first = Some(first);
-        let parts: Vec<_> = (1..=parts)
-            .map(|number| self.add_part(version, number, first.take(), to, &id))
-            .collect();
-        let sent = stream::iter(parts);
-        let sent: anyhow::Result<Vec<UploadedPart>> =
-            sent.buffered(CONCURRENT_PARTS_MAX).try_collect().await;
-
-        let is_other = |sent: &Vec<UploadedPart>| {
-            etag_of_parts(sent).is_some_and(|etag| etag != version.etag.trim_matches('"'))
-        };
-        let completed = async {
-            let sent = sent?;
-            ensure!(is_encrypted || !is_other(&sent), PartsMismatch);
-            let target = self.target;
-            Ok(target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await?)
-        };
-
-        let completed: anyhow::Result<String> = completed.await;
-        if completed.is_ok() || self.target.abort_multipart_upload(bucket, key, &id).await.is_ok() {
-            upload.finish();
-        }
-        completed
-    }
-
-    /// If the target is a Ferrozone, adds the headers that give an upload the checksum of its
-    /// source: to `create` its kind, and to `complete` its value, which the target verifies.
-    async fn add_checksum_of_parts(
-        &self,
-        version: &VersionEntry,
-        of_part: &HeaderMap,
-        create: &mut HeaderMap,
-        complete: &mut HeaderMap,
-    ) -> anyhow::Result<()> {
-        if !self.is_to_ferrozone {
-            return Ok(());
-        }
-        let found = self.source.multipart_checksum(self.bucket, version, of_part).await?;
         let checksum = CHECKSUMS.into_iter().find_map(|name| Some((name, found.get(name)?)));
-        let (Some((name, value)), Some(kind)) = (checksum, found.get(CHECKSUM_TYPE)) else {
-            return Ok(());
-        };
-
-        // Every object has the first of the checksums. Its parts show it only if it was asked for.
-        complete.insert(name, value.clone());
-        if name != CHECKSUMS[0] || of_part.contains_key(name) {
-            let algorithm = name.trim_start_matches("x-amz-checksum-").to_ascii_uppercase();
-            create.insert("x-amz-checksum-algorithm", algorithm.try_into()?);
-            create.insert(CHECKSUM_TYPE, kind.clone());
-        }
-        Ok(())
-    }
-
-    /// Copies one part. `read` is its content if that was asked for already.
-    async fn add_part(
-        &self,
-        version: &VersionEntry,
-        number: u16,
-        read: Option<SourceObject>,
-        to: Location<'_>,
-        upload: &str,
-    ) -> anyhow::Result<UploadedPart> {
-        let part = match read {
-            Some(part) => part,
-            None => self.read(version, Some(number)).await?,
-        };
-        let (payload, failure) = self.payload(part).await?;
-        let headers = HeaderMap::from_iter([(HeaderName::from_static(COPY_HEADER), TRUE)]);
-        let sent =
-            self.target.upload_part_with(to.bucket, to.key, upload, number, payload, headers);
-        sent.await.map_err(|error| failure.or(error))
-    }
-
-    /// Returns the body of an object as that of a request.
-    async fn payload(&self, object: SourceObject) -> anyhow::Result<(Payload, ReadFailure)> {
-        let length = object.length().context("the source did not send the object's length")?;
-        let mut body = CheckedBody { chunks: object.body, left: length };
-        let failure = ReadFailure::default();
-
-        if length <= SHORT_BYTES {
-            let mut chunks = Vec::new();
-            while let Some(chunk) = body.next().await? {
-                chunks.push(chunk);
+        let checksum = checksum.filter(|(_, it)| !is_composite && !it.as_bytes().contains(&b'-'));
+        let md5 = hex::decode(version.etag.trim_matches('"')).ok();
+        let md5 = md5.filter(|md5| md5.len() == 16 && !is_encrypted(found));
+        match (checksum, md5) {
+            (Some((name, value)), md5) if self.is_to_ferrozone || md5.is_none() => {
+                headers.insert(name, value.clone());
             }
-            self.transfer.pass(length as usize).await;
-            return Ok((Payload::chunks(chunks), failure));
+            (_, md5) => headers.extend(md5.map(|md5| (CONTENT_MD5, md5_header(&md5)))),
         }
 
-        let state = (body, self.transfer.clone(), failure.clone());
-        let chunks = stream::try_unfold(state, |(mut body, transfer, failure)| async {
-            let Some(chunk) = body.next().await.map_err(|error| failure.record(error))? else {
-                return Ok(None);
-            };
-            transfer.pass(chunk.len()).await;
-            Ok(Some((chunk, (body, transfer, failure))))
+        let expects_digest = !self.is_to_ferrozone && VersionLock::of_headers(&headers).is_locked();
+        headers.extend(condition);
+        let content =
+            Content { version, part: None, opened: Some(object), headers, expects_digest };
+        let stored = self.send_content(content, |payload, headers| {
+            Box::pin(self.target.put_object_with(to.bucket, to.key, payload, headers))
         });
-        Ok((Payload::stream(length, chunks), failure))
+        let stored = stored.await?;
+        stored.etag().map(str::to_owned).context("the target stored an object without an ETag")
     }
 
     /// Returns the headers that describe the copy: those of the object, its encryption, lock and
@@ -485,7 +422,7 @@ impl VersionCopier<'_> {
                 Some(name) => name.len() + value.len(),
                 None => 0,
             };
-        if headers.iter().map(length).sum::<usize>() > METADATA_BYTES_MAX {
+        if headers.iter().map(length).sum::<usize>() > USER_METADATA_BYTES_MAX {
             for name in ORIGIN {
                 headers.remove(name);
             }
@@ -495,89 +432,14 @@ impl VersionCopier<'_> {
     }
 }
 
-/// A body that yields exactly its announced length, and its last chunk only after a clean end.
-struct CheckedBody {
-    chunks: BoxStream<'static, anyhow::Result<Bytes>>,
-    /// The number of bytes that are still to come.
-    left: u64,
-}
-
-impl CheckedBody {
-    async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
-        const TOO_LONG: &str = "the source sent more bytes than it announced";
-        let Some(chunk) = self.chunks.try_next().await? else {
-            ensure!(self.left == 0, "the source sent fewer bytes than it announced");
-            return Ok(None);
-        };
-
-        self.left = self.left.checked_sub(chunk.len() as u64).context(TOO_LONG)?;
-        if self.left == 0 {
-            let mut rest = std::mem::replace(&mut self.chunks, stream::empty().boxed());
-            while let Some(extra) = rest.try_next().await? {
-                ensure!(extra.is_empty(), TOO_LONG);
-            }
-        }
-        Ok(Some(chunk))
-    }
-}
-
-/// Keeps the error of a streamed body. The request that sends the body would report only a broken
-/// connection to the target.
-#[derive(Clone, Default)]
-struct ReadFailure(Arc<Mutex<Option<anyhow::Error>>>);
-
-impl ReadFailure {
-    /// Keeps the error, and returns one that aborts the request.
-    fn record(&self, error: anyhow::Error) -> io::Error {
-        *self.0.lock() = Some(error);
-        io::Error::other("the source failed")
-    }
-
-    /// Returns the source's error if there was one, and otherwise that of the request.
-    fn or(&self, of_request: Error) -> anyhow::Error {
-        self.0.lock().take().unwrap_or_else(|| of_request.into())
-    }
-}
-
 /// Returns whether a copy gets this header of its source unchanged.
 pub fn is_kept(name: &HeaderName) -> bool {
     SYSTEM_METADATA.contains(name) || (name.as_str().starts_with(METADATA) && name != REPLICA_OF)
 }
 
 /// Returns whether the ETag depends on a key, and so says nothing about the content.
-fn is_encrypted(headers: &HeaderMap) -> bool {
+pub(crate) fn is_encrypted(headers: &HeaderMap) -> bool {
     let is_kms = |value: &HeaderValue| value.as_bytes().starts_with(b"aws:kms");
     headers.get(ENCRYPTION).is_some_and(is_kms)
         || headers.contains_key("x-amz-server-side-encryption-customer-algorithm")
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-
-    use super::*;
-
-    /// Returns what a body of 4 bytes yields, and whether it ends well. `!` is an error.
-    fn yielded(chunks: &[&'static str]) -> (String, bool) {
-        let chunks = Vec::from_iter(chunks.iter().map(|chunk| match *chunk {
-            "!" => Err(anyhow::anyhow!("corrupt")),
-            text => Ok(Bytes::from(text)),
-        }));
-        let mut body = CheckedBody { chunks: stream::iter(chunks).boxed(), left: 4 };
-        let mut text = String::new();
-        loop {
-            match body.next().now_or_never().unwrap() {
-                Ok(Some(chunk)) => text += str::from_utf8(&chunk).unwrap(),
-                end => return (text, end.is_ok()),
-            }
-        }
-    }
-
-    #[test]
-    fn a_body_is_completed_only_after_its_clean_end() {
-        assert_eq!(yielded(&["ab", "cd", ""]), ("abcd".to_owned(), true));
-        for chunks in [&["ab", "cd", "!"][..], &["ab", "cd", "e"], &["ab", "cde"], &["ab"]] {
-            assert_eq!(yielded(chunks), ("ab".to_owned(), false), "{chunks:?}");
-        }
-    }
 }

@@ -10,19 +10,23 @@
 //! * [`listing`], [`origin`]: list both sides for `mirror`, and recognize the copies that it made
 //!   earlier.
 //! * [`replica`]: replicates one object key: lists its versions, plans, and copies.
+//!   `unmarked` recognizes the replicas that had no room for their origin.
 //! * [`uploads`]: aborts the multipart uploads that interrupted copies have left behind.
 //!
 //! Invariant: nothing here deletes a version.
 
 pub mod bandwidth;
+mod content;
 pub mod copy;
 pub mod listing;
 pub mod lock;
 pub mod origin;
+mod parts;
 pub mod plan;
 pub mod remote;
 pub mod replica;
 pub mod source;
+mod unmarked;
 pub mod uploads;
 
 /// A bucket with a key, or with a prefix of keys.

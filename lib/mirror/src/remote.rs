@@ -78,7 +78,10 @@ impl<S: Source + ?Sized> RemoteBucket<'_, S> {
     /// server.
     pub async fn grants(&self, version: Option<&VersionEntry>) -> anyhow::Result<Vec<Element>> {
         let acl = self.xml(version, "acl").await?;
-        let owner = acl.find(&["Owner", "ID"]);
+        // Garage names no owner, and shows only the rights of the key that asks.
+        let first = || acl.find(&["AccessControlList", "Grant", "Grantee", "ID"]);
+        let is_alone = acl.find(&["AccessControlList"]).is_some_and(|it| it.children.len() == 1);
+        let owner = acl.find(&["Owner", "ID"]).or_else(|| first().filter(|_| is_alone));
         let grants = acl.find(&["AccessControlList"]).into_iter().flat_map(|list| &list.children);
         let for_others = grants.filter_map(|grant| {
             let grantee = ["ID", "URI", "EmailAddress"]

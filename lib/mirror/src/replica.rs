@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue};
 use jiff::Timestamp;
 use quick_cache::sync::Cache;
 use s3_client::{Element, VersionEntry};
@@ -32,6 +32,7 @@ use crate::lock::VersionLock;
 use crate::plan::{Deletions, Mode, Origin, PlannedObject, Step, pair, plan};
 use crate::remote::RemoteBucket;
 use crate::source::NeedsCustomerKey;
+use crate::unmarked::{self, Candidate, Crowded};
 use crate::uploads::AbandonedUploads;
 
 /// How far the timestamp in a copy's origin may be ahead of the copy's arrival. Clocks differ, but
@@ -55,7 +56,8 @@ const ORIGINS_MAX: usize = 2 * VERSIONS_MAX;
 /// What the headers of a version say about its origin. This never changes.
 #[derive(Debug, Clone)]
 enum Provenance {
-    Original,
+    /// It records no origin, though perhaps only for lack of room.
+    Original(Option<Crowded>),
     /// An original with SSE-C.
     Unreadable,
     Replica(Origin),
@@ -113,15 +115,34 @@ pub struct KeyReplication<'a> {
 }
 
 /// The newest versions of the key on one server, the oldest of them first.
+#[derive(Default)]
 struct Side {
     /// Whether there are no older ones.
     is_complete: bool,
     entries: Vec<VersionEntry>,
     objects: Vec<Option<PlannedObject>>,
     has_unreadable: bool,
+    /// The versions whose metadata may leave no room for an origin, by their indexes.
+    crowded: Vec<(usize, Crowded)>,
 }
 
 impl Side {
+    /// Returns the crowded versions that `is_free` accepts.
+    fn candidates(&self, is_free: impl Fn(usize) -> bool) -> Vec<Candidate<'_>> {
+        let free = self.crowded.iter().filter(|(at, _)| is_free(*at));
+        free.map(|(at, crowded)| (*at, &self.entries[*at], *crowded)).collect()
+    }
+
+    /// Gives the replicas without an origin that of their version in `source`.
+    fn adopt_unmarked(&mut self, source: &Self) {
+        let marked = pair(&source.objects, &self.objects);
+        let originals = source.candidates(|at| marked[at].is_none());
+        for (original, copy) in unmarked::pairs(originals, self.candidates(|_| true)) {
+            let origin = own_origin(&source.entries[original]);
+            self.objects[copy] = Some(PlannedObject { origin, is_copy: true, is_wanted: false });
+        }
+    }
+
     /// Returns a version, and whether it is a replica.
     fn version(&self, at: usize) -> (&VersionEntry, bool) {
         (&self.entries[at], self.objects[at].as_ref().is_some_and(|object| object.is_copy))
@@ -178,9 +199,18 @@ impl KeyReplication<'_> {
     /// reach back to an object that both have and that is no newer than any changed version.
     async fn read_sides(&self, limit: &mut usize) -> anyhow::Result<(Side, Side)> {
         loop {
-            let target = self.read_side(false, *limit).await.context("read the target")?;
+            let mut target = self.read_side(false, *limit).await.context("read the target")?;
             let mut source = self.read_side(true, *limit).await.context("read the source")?;
-            if source.is_complete && target.is_complete {
+            let is_complete = source.is_complete && target.is_complete;
+            if !self.is_to_ferrozone && !target.crowded.is_empty() {
+                // Only their order tells equal versions apart.
+                if !is_complete && *limit < VERSIONS_MAX {
+                    *limit = VERSIONS_MAX;
+                    continue;
+                }
+                target.adopt_unmarked(&source);
+            }
+            if is_complete {
                 return Ok((source, target));
             }
 
@@ -215,15 +245,17 @@ impl KeyReplication<'_> {
         let bucket = if is_source { self.source } else { self.target };
         let (entries, is_complete) = within_timeout(list_versions(bucket, self.key, limit)).await?;
 
-        let mut side =
-            Side { is_complete, entries: Vec::new(), objects: Vec::new(), has_unreadable: false };
+        let mut side = Side { is_complete, ..Side::default() };
         for entry in &entries {
             if entry.is_delete_marker {
                 side.objects.push(None);
                 continue;
             }
             let provenance = self.provenance(is_source, bucket, entry).await?;
-            let is_wanted = is_source && matches!(provenance, Provenance::Original);
+            let is_wanted = is_source && matches!(provenance, Provenance::Original(_));
+            if let Provenance::Original(Some(crowded)) = provenance {
+                side.crowded.push((side.objects.len(), crowded));
+            }
             if matches!(provenance, Provenance::Unreadable)
                 && is_source
                 && self.is_changed(entry, |_| true)
@@ -265,12 +297,10 @@ impl KeyReplication<'_> {
                 let text = head.headers.get(REPLICA_OF).and_then(|value| value.to_str().ok());
                 let origin =
                     text.filter(|text| text.len() <= ENTRY_BYTES_MAX).and_then(Origin::parse);
-                origin.map_or(Provenance::Original, Provenance::Replica)
+                let original = || Provenance::Original(Crowded::of(&head.headers));
+                origin.map_or_else(original, Provenance::Replica)
             }
-            // An expired token has this status too, so it is not remembered.
-            Err(error) if error.s3().is_some_and(|it| it.status == StatusCode::BAD_REQUEST) => {
-                return Ok(Provenance::Unreadable);
-            }
+            Err(error) if error.needs_customer_key() => Provenance::Unreadable,
             Err(error) => return Err(error.into()),
         };
         self.shared.provenances.insert(name, provenance.clone());
@@ -435,6 +465,7 @@ impl KeyReplication<'_> {
                 locks_for_good: false,
                 copies_times: &self.shared.copies_times,
                 is_to_ferrozone: self.is_to_ferrozone,
+                has_large_puts: false,
                 copies_classes: self.is_to_ferrozone,
                 provenance: CopyProvenance::Replica(headers),
                 abandoned: &self.shared.abandoned,

@@ -10,8 +10,8 @@ use std::fmt;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
-use http::{HeaderMap, StatusCode};
 use s3_client::{Error, S3Client, VersionEntry};
 
 use crate::Location;
@@ -55,6 +55,16 @@ impl fmt::Display for NeedsCustomerKey {
             "read the source (objects with SSE-C encryption cannot be mirrored, because only their \
              client has the key)",
         )
+    }
+}
+
+/// The context of an error that says that a version must be restored before it can be read.
+#[derive(Debug)]
+pub struct Archived;
+
+impl fmt::Display for Archived {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("read an archived version, which must be restored in the source first")
     }
 }
 
@@ -197,8 +207,9 @@ impl Source for S3Client {
 
 /// Explains why a server did not return a version.
 fn explained(error: Error) -> anyhow::Error {
-    match error.s3().is_some_and(|error| error.status == StatusCode::BAD_REQUEST) {
-        true => anyhow::Error::new(error).context(NeedsCustomerKey),
-        false => anyhow::Error::new(error).context("read the source"),
+    match error.kind().as_str() {
+        "InvalidObjectState" => anyhow::Error::new(error).context(Archived),
+        _ if error.needs_customer_key() => anyhow::Error::new(error).context(NeedsCustomerKey),
+        _ => anyhow::Error::new(error).context("read the source"),
     }
 }

@@ -2,22 +2,20 @@
 //!
 //! To prevent DNS rebinding, a host name is resolved once, and the connection goes to an address
 //! that was checked. Otherwise a name server could return a public address for the check and an
-//! internal one for the call.
+//! internal one for the call. A proxy is given that address too, and never the name.
 
 #![expect(clippy::disallowed_methods, reason = "issuers are not simulated")]
 
-use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, HOST, USER_AGENT};
+use http::header::{ACCEPT, HOST};
 use http::{HeaderValue, Request, StatusCode, Uri};
-use http_client::{Client, ClientTls, Endpoint, TrustStore, system_authorities};
+use http_client::{Authorities, Client, Endpoint, Proxy};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use tokio_rustls::rustls::ClientConfig;
 
 use crate::address::is_public;
 
@@ -33,10 +31,6 @@ const RESPONSE_BYTES_MAX: usize = 128 << 10;
 /// Limits DNS lookups of user-supplied names. A lookup blocks a thread that disk I/O needs too, and
 /// continues after its call has timed out.
 static LOOKUPS: Semaphore = Semaphore::const_new(16);
-
-/// The system's trusted CAs, loaded on first use.
-static SYSTEM_TRUST: LazyLock<Option<Arc<TrustStore>>> =
-    LazyLock::new(|| TrustStore::open(&system_authorities()?, None).ok());
 
 /// Why a call failed. The text continues a sentence about a URL.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +83,7 @@ impl Url {
 pub(crate) struct AllowedOrigin {
     pub(crate) url: Url,
     /// The CAs for this origin. `None` means the system's.
-    pub(crate) trust: Option<Arc<TrustStore>>,
+    pub(crate) trust: Option<Authorities>,
 }
 
 /// Makes the calls for one issuer.
@@ -148,12 +142,11 @@ impl Fetcher {
         let headers = request.headers_mut();
         headers.insert(HOST, url.endpoint.authority().clone());
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
-        headers.insert(USER_AGENT, HeaderValue::from_static("ferrozone"));
 
         // Try the next address only if nothing was sent to this one.
         let mut failure = FetchError::NotPublic;
-        for address in self.addresses(url).await? {
-            let client = self.client(url, address)?;
+        for endpoint in self.endpoints(url).await? {
+            let client = self.client(url, endpoint)?;
             let exchange = async {
                 let response = client.send(request.clone().map(http_client::full)).await?;
                 let status = response.head.status;
@@ -172,6 +165,17 @@ impl Fetcher {
             };
         }
         Err(failure)
+    }
+
+    /// Returns where a URL may be called. Behind a proxy, only the proxy may know the address of an
+    /// issuer that the operator has listed.
+    async fn endpoints(&self, url: &Url) -> Result<Vec<Endpoint>, FetchError> {
+        if self.allowance(url).is_some() && Proxy::of_environment(&url.endpoint).is_some() {
+            return Ok(vec![url.endpoint.clone()]);
+        }
+        let scheme = if url.endpoint.is_https() { "https" } else { "http" };
+        let at = |address| format!("{scheme}://{address}").parse().map_err(|_| FetchError::BadUrl);
+        self.addresses(url).await?.into_iter().map(at).collect()
     }
 
     /// Returns the addresses of a URL's host that may be called.
@@ -194,41 +198,22 @@ impl Fetcher {
         }
     }
 
-    /// Returns a client that connects to `address` and expects the certificate of the URL's host.
-    fn client(&self, url: &Url, address: SocketAddr) -> Result<Client, FetchError> {
+    /// Returns a client that connects to `endpoint` and expects the certificate of the URL's host.
+    fn client(&self, url: &Url, endpoint: Endpoint) -> Result<Client, FetchError> {
+        let proxy = Proxy::of_environment(&url.endpoint);
         let mut config =
-            http_client::Config { connect_timeout: CONNECT_TIMEOUT, ..Default::default() };
+            http_client::Config { proxy, connect_timeout: CONNECT_TIMEOUT, ..Default::default() };
         if url.endpoint.is_https() {
             let own = self.allowance(url).and_then(|allowed| allowed.trust.clone());
-            let trust = own.or_else(|| SYSTEM_TRUST.clone()).ok_or_else(|| {
+            let trust = own.or_else(|| Authorities::of_system().ok()).ok_or_else(|| {
                 FetchError::Unreachable("this machine has no trusted CA certificates".into())
             })?;
-            config.tls = Some(Arc::new(HostTls { trust, host: url.endpoint.host().to_owned() }));
+            config.tls = Some(trust.into_tls(Some(url.endpoint.host().to_owned())));
         }
-
-        let scheme = if url.endpoint.is_https() { "https" } else { "http" };
-        let endpoint = format!("{scheme}://{address}").parse().map_err(|_| FetchError::BadUrl)?;
         Ok(Client::new(endpoint, config))
     }
 
     fn allowance(&self, url: &Url) -> Option<&AllowedOrigin> {
         self.allowed.as_ref().filter(|allowed| allowed.url.has_origin_of(url))
-    }
-}
-
-/// TLS that checks the certificate against a host name, although an address is called.
-#[derive(Debug)]
-struct HostTls {
-    trust: Arc<TrustStore>,
-    host: String,
-}
-
-impl ClientTls for HostTls {
-    fn config(&self) -> io::Result<Arc<ClientConfig>> {
-        self.trust.config()
-    }
-
-    fn server_name(&self) -> Option<&str> {
-        Some(&self.host)
     }
 }

@@ -187,7 +187,11 @@ impl Issuer {
 /// Returns an issuer's URL without slashes at its end. Some issuers write one, and people leave it
 /// out. If each spelling had a cache of its own, tokens could evade the limit on fetches.
 pub(crate) fn canonical(url: &str) -> &str {
-    url.trim_end_matches('/')
+    match url {
+        // Google's tokens have either spelling.
+        "accounts.google.com" => "https://accounts.google.com",
+        url => url.trim_end_matches('/'),
+    }
 }
 
 /// Reads a file with a JSON Web Key Set.

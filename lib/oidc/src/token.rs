@@ -74,9 +74,9 @@ impl Token {
     }
 }
 
-/// Returns the claim `iss` of a token. Nothing is verified.
+/// Returns the URL of a token's issuer. Nothing is verified.
 pub fn issuer_of(token: &str) -> Result<String, Error> {
-    Ok(Unverified::parse(token)?.issuer)
+    Ok(crate::issuer::canonical(&Unverified::parse(token)?.issuer).to_owned())
 }
 
 /// A token that is well-formed.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http_client::TrustStore;
+use http_client::Authorities;
 use platform::fair_share::{Budget, Limits, Payer};
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
@@ -121,7 +121,7 @@ impl ListedIssuer {
         if let Some(file) = &keys_file {
             read_keys(file)?;
         }
-        let trust = ca.map(|file| TrustStore::open(&file, None)).transpose().map_err(|error| {
+        let trust = ca.map(|file| Authorities::open(Some(&file))).transpose().map_err(|error| {
             std::error::Error::source(&error).map_or(error.to_string(), ToString::to_string)
         })?;
 

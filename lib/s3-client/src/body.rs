@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::Stream;
 use hyper::body::{Body, Frame, SizeHint};
+use md5::Md5;
 use sha2::{Digest, Sha256};
 
 type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
@@ -64,18 +65,23 @@ impl Payload {
     /// Returns the digest in hexadecimal, computing it if needed. `None` for a stream without a
     /// given digest.
     pub(crate) fn sha256(&self) -> Option<String> {
-        if self.sha256.is_some() {
-            return self.sha256.clone();
-        }
+        self.sha256.clone().or_else(|| self.hash::<Sha256>().map(hex::encode))
+    }
 
-        let mut hasher = Sha256::new();
+    /// Returns the MD5, or `None` for a stream.
+    pub(crate) fn md5(&self) -> Option<Vec<u8>> {
+        self.hash::<Md5>()
+    }
+
+    fn hash<D: Digest>(&self) -> Option<Vec<u8>> {
+        let mut hasher = D::new();
         match &self.source {
             PayloadSource::Empty => {}
             PayloadSource::One(bytes) => hasher.update(bytes),
             PayloadSource::Chunks(chunks) => chunks.iter().for_each(|chunk| hasher.update(chunk)),
             PayloadSource::Stream(_) => return None,
         }
-        Some(hex::encode(hasher.finalize()))
+        Some(hasher.finalize().to_vec())
     }
 
     /// Returns a copy of the payload for another attempt, or `None` if it can be sent only once.

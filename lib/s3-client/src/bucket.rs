@@ -20,7 +20,7 @@ pub struct BucketEntry {
 }
 
 impl S3Client {
-    /// Creates a bucket, in `region` if one is given.
+    /// Creates a bucket, in `region` if one is given and the server has not named another.
     pub async fn create_bucket(&self, bucket: &str, region: Option<&str>) -> Result<(), Error> {
         self.create_bucket_with_headers(bucket, region, HeaderMap::new()).await
     }
@@ -32,13 +32,28 @@ impl S3Client {
         region: Option<&str>,
         headers: HeaderMap,
     ) -> Result<(), Error> {
-        let payload = match region.filter(|region| *region != REGION_UNNAMED) {
-            Some(region) => Payload::from(xml::location_request(region).into_bytes()),
-            None => Payload::empty(),
+        let mut region = region.map(str::to_owned);
+        let known = self.form_for(bucket)?.route;
+        if known.region != self.form_for("-")?.route.region {
+            region = Some(known.region.clone());
+        }
+
+        let create = async |region: Option<&str>| {
+            let payload = match region.filter(|region| *region != REGION_UNNAMED) {
+                Some(region) => Payload::from(xml::location_request(region).into_bytes()),
+                None => Payload::empty(),
+            };
+            let call = S3Call { headers: headers.clone(), ..S3Call::bucket(Method::PUT, bucket)? };
+            self.call(call.payload(payload)).await.map(drop)
         };
-        self.call(S3Call { headers, payload, ..S3Call::bucket(Method::PUT, bucket)? })
-            .await
-            .map(drop)
+        let created = create(region.as_deref()).await;
+
+        // The body must name the region that the server has just asked for in the signature.
+        let learnt = self.form_for(bucket)?.route;
+        if created.is_err() && learnt != known {
+            return create(Some(&learnt.region)).await;
+        }
+        created
     }
 
     /// Deletes an empty bucket.

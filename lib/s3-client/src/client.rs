@@ -1,24 +1,23 @@
-//! The client, its configuration, and how a request is sent and retried.
+//! The client, its configuration, and the description of a request.
 //!
 //! The command line asks for several attempts. A benchmark asks for exactly one, because retries
-//! would hide failures from its results. Only payloads in memory can be sent again. After a broken
-//! exchange, a request is retried only if repeating it does no harm.
+//! would hide failures from its results.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use futures_util::future::join_all;
-use http::header::{CONTENT_LENGTH, HOST, USER_AGENT};
-use http::{HeaderMap, HeaderValue, Method, Request};
-use http_body_util::BodyExt;
-use http_client::{Body, ClientTls, Dial, Endpoint, Response};
+use http::header::{IF_MATCH, IF_NONE_MATCH};
+use http::{HeaderMap, Method, Request};
+use http_client::{Body, ClientTls, Dial, Endpoint, Proxy};
+use md5::{Digest, Md5};
 
 use crate::body::Payload;
-use crate::encode;
 use crate::error::Error;
-use crate::sign::{Credentials, EMPTY_SHA256, Signer, UNSIGNED_PAYLOAD};
-use crate::xml;
+use crate::quirks::{Quirks, RequestForm, Route};
+use crate::retry::Retries;
+use crate::sign::Credentials;
+use crate::{CONTENT_MD5, md5_header, xml};
 
 /// Region used by default, as by Amazon. Servers without regions expect it too.
 const REGION_DEFAULT: &str = "us-east-1";
@@ -29,18 +28,12 @@ const CONNECTIONS_DEFAULT: usize = 16;
 /// Default for the number of attempts, the same as in Amazon's SDKs.
 const ATTEMPTS_DEFAULT: u32 = 3;
 
-/// Delay before the first retry. It doubles with each further one.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
 /// Maximum time for a TCP connection. A server that needs longer is treated as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time for a response. Allows for a large upload over a slow line or a Complete that joins
 /// many parts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Maximum length of an error document in bytes. Real ones have about a kilobyte.
-const ERROR_BYTES_MAX: usize = 1 << 20;
 
 /// Whether the signature covers bodies in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,8 +51,12 @@ pub struct Config {
     pub endpoint: Endpoint,
     /// `None` sends plain HTTP requests, without a signature and without any `x-amz-` header.
     pub credentials: Option<Credentials>,
-    /// The region named in the signature.
+    /// The region named in the signature, until the server names another one.
     pub region: String,
+    /// Whether the bucket is part of the host name. Otherwise it is only if the server demands it.
+    pub is_virtual_hosted: bool,
+    /// The forward proxy, if the server is reached through one.
+    pub proxy: Option<Proxy>,
     /// TLS for an `https` endpoint, which is refused without it.
     pub tls: Option<Arc<dyn ClientTls>>,
     /// Opens the connections instead of TCP.
@@ -70,6 +67,8 @@ pub struct Config {
     pub payload: PayloadMode,
     /// Total number of attempts; 1 means no retries.
     pub attempts: u32,
+    /// How long a request is repeated beyond that while the server throttles.
+    pub patience: Duration,
     /// Maximum time to open a TCP connection.
     pub connect_timeout: Duration,
     /// Maximum time to send a request and receive the head of its response, and then for each piece
@@ -84,11 +83,14 @@ impl Config {
             endpoint,
             credentials: None,
             region: REGION_DEFAULT.into(),
+            is_virtual_hosted: false,
+            proxy: None,
             tls: None,
             dial: None,
             connections: CONNECTIONS_DEFAULT,
             payload: PayloadMode::Signed,
             attempts: ATTEMPTS_DEFAULT,
+            patience: Duration::ZERO,
             connect_timeout: CONNECT_TIMEOUT,
             response_timeout: RESPONSE_TIMEOUT,
         }
@@ -98,14 +100,34 @@ impl Config {
 /// A client of one server. Cheap to clone; clones share the connections.
 #[derive(Clone)]
 pub struct S3Client {
-    inner: Arc<S3ClientInner>,
+    pub(crate) inner: Arc<S3ClientInner>,
+    patience: Duration,
 }
 
-struct S3ClientInner {
-    http: http_client::Client,
-    signer: Option<Signer>,
-    payload: PayloadMode,
+pub(crate) struct S3ClientInner {
+    pub(crate) http: http_client::Client,
+    pub(crate) credentials: Option<Credentials>,
+    pub(crate) quirks: Quirks,
+    pub(crate) payload: PayloadMode,
     attempts: u32,
+}
+
+/// A request without its payload.
+pub(crate) struct CallHead<'a> {
+    pub(crate) method: Method,
+    pub(crate) bucket: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) query: &'a [(&'a str, &'a str)],
+    pub(crate) headers: HeaderMap,
+}
+
+impl CallHead<'_> {
+    /// Returns whether it changes an object only if that is in a certain state.
+    pub(crate) fn is_conditional_write(&self) -> bool {
+        !self.method.is_safe()
+            && !self.key.is_empty()
+            && (self.headers.contains_key(IF_MATCH) || self.headers.contains_key(IF_NONE_MATCH))
+    }
 }
 
 /// One request before it is signed.
@@ -148,6 +170,17 @@ impl<'a> S3Call<'a> {
     pub(crate) fn payload(self, payload: Payload) -> Self {
         Self { payload, ..self }
     }
+
+    /// Sets a document as the payload. AWS and MinIO require the digest for most kinds.
+    pub(crate) fn document(mut self, text: String) -> Self {
+        self.headers.insert(CONTENT_MD5, md5_header(&Md5::digest(&text)));
+        self.payload(text.into_bytes().into())
+    }
+
+    pub(crate) fn split(self) -> (CallHead<'a>, Payload) {
+        let Self { method, bucket, key, query, headers, payload } = self;
+        (CallHead { method, bucket, key, query, headers }, payload)
+    }
 }
 
 impl S3Client {
@@ -158,13 +191,43 @@ impl S3Client {
         let settings = http_client::Config {
             tls,
             dial: config.dial,
+            proxy: config.proxy,
             requests_max: connections,
             connect_timeout: config.connect_timeout,
             response_timeout: config.response_timeout,
         };
-        let http = http_client::Client::new(endpoint, settings);
-        let signer = credentials.map(|credentials| Signer::new(credentials, region));
-        Self { inner: Arc::new(S3ClientInner { http, signer, payload, attempts: attempts.max(1) }) }
+        let http = http_client::Client::new(endpoint.clone(), settings);
+        let quirks = Quirks::new(Route { endpoint, region }, config.is_virtual_hosted);
+        let inner = Arc::new(S3ClientInner { http, credentials, quirks, payload, attempts });
+        Self { inner, patience: config.patience }
+    }
+
+    /// Returns a clone with another [`Config::patience`].
+    #[must_use]
+    pub fn with_patience(&self, patience: Duration) -> Self {
+        Self { inner: self.inner.clone(), patience }
+    }
+
+    /// Returns the retries for one request. Callers need them only for streams.
+    pub fn retries(&self) -> Retries {
+        Retries::new(self.inner.attempts, self.patience)
+    }
+
+    /// Returns whether the server has demanded a digest of what is uploaded. The client adds one
+    /// to all payloads but streams.
+    pub fn needs_digests(&self) -> bool {
+        self.inner.quirks.needs_digests()
+    }
+
+    /// Returns whether the server has proved to lack conditional writes. Their conditions are then
+    /// checked just before, so a write of another client in that moment can be overwritten.
+    pub fn lacks_conditions(&self) -> bool {
+        self.inner.quirks.lacks_conditions()
+    }
+
+    /// Returns the form of the requests about a bucket.
+    pub(crate) fn form_for(&self, bucket: &str) -> Result<RequestForm, Error> {
+        Ok(self.inner.quirks.form_of(&S3Call::bucket(Method::GET, bucket)?.split().0))
     }
 
     /// Opens `count` connections in advance. The pool connects only for a request, so this sends
@@ -193,7 +256,7 @@ impl S3Client {
 
     /// Returns whether requests are signed.
     pub(crate) fn is_signed(&self) -> bool {
-        self.inner.signer.is_some()
+        self.inner.credentials.is_some()
     }
 
     /// Returns a URL with which anyone can send one kind of request to an object, with this
@@ -209,58 +272,17 @@ impl S3Client {
         lifetime: Duration,
     ) -> Result<String, Error> {
         let call = S3Call::object(method.clone(), bucket, key)?;
-        let signer = self.inner.signer.as_ref();
-        let signer =
-            signer.ok_or_else(|| Error::Request("a presigned URL needs credentials".into()))?;
+        let no_keys = || Error::Request("a presigned URL needs credentials".into());
+        let credentials = self.inner.credentials.as_ref().ok_or_else(no_keys)?;
 
-        let path = encode::path(call.bucket, call.key);
-        let now_ms = wire::clock::now_ms();
-        let query =
-            signer.presign(now_ms, method.as_str(), endpoint.authority(), &path, lifetime)?;
-        Ok(format!("{endpoint}{path}?{query}"))
-    }
-
-    /// Sends a request and returns its response. An unsuccessful response is an error.
-    pub(crate) async fn send(&self, call: S3Call<'_>) -> Result<Response, Error> {
-        let path = encode::path(call.bucket, call.key);
-        let query = if call.query.is_empty() { String::new() } else { encode::query(call.query) };
-        let target = if query.is_empty() { path.clone() } else { format!("{path}?{query}") };
-        let digest = self.digest(&call.payload);
-        let idempotent = call.method != Method::POST;
-
-        let mut payload = call.payload;
-        let mut delays = ExponentialBuilder::default()
-            .with_min_delay(RETRY_DELAY)
-            .with_jitter()
-            .with_max_times(self.inner.attempts as usize - 1)
-            .build();
-        loop {
-            let spare = if self.inner.attempts > 1 { payload.try_clone() } else { None };
-            let mut headers = call.headers.clone();
-            headers.insert(HOST, self.inner.http.endpoint().authority().clone());
-            if let Some(signer) = &self.inner.signer {
-                signer.sign(
-                    wire::clock::now_ms(),
-                    call.method.as_str(),
-                    &path,
-                    &query,
-                    &digest,
-                    &mut headers,
-                )?;
-            }
-
-            let attempt = self.attempt(&call.method, &target, headers, payload).await;
-            match attempt {
-                Err(error) if error.is_retryable(idempotent) => match (spare, delays.next()) {
-                    (Some(copy), Some(delay)) => {
-                        tokio::time::sleep(delay).await;
-                        payload = copy;
-                    }
-                    _ => return Err(error),
-                },
-                other => return other,
-            }
+        let mut form = self.form_for(bucket)?;
+        if endpoint != self.endpoint() {
+            let region = form.route.region.clone();
+            form.route = Arc::new(Route { endpoint: endpoint.clone(), region });
         }
+        let (host, path) = form.locate(call.bucket, call.key);
+        let url = format!("{}{path}", host.as_ref().unwrap_or(&form.route.endpoint));
+        credentials.presign(&form.route.region, method, &url, lifetime)
     }
 
     /// Sends any request about an object, or about the bucket if `key` is empty. Returns the headers
@@ -282,46 +304,5 @@ impl S3Client {
     /// Sends a request and returns the whole body of its response.
     pub(crate) async fn call(&self, call: S3Call<'_>) -> Result<bytes::Bytes, Error> {
         Ok(self.send(call).await?.collect(xml::DOCUMENT_BYTES_MAX).await?)
-    }
-
-    async fn attempt(
-        &self,
-        method: &Method,
-        target: &str,
-        mut headers: HeaderMap,
-        payload: Payload,
-    ) -> Result<Response, Error> {
-        headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(wire::USER_AGENT));
-        let length = payload.length();
-        if length > 0 || matches!(*method, Method::PUT | Method::POST) {
-            headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
-        }
-        let mut request = Request::new(payload.into_body().map_err(Into::into).boxed_unsync());
-        *request.method_mut() = method.clone();
-        *request.uri_mut() = target
-            .parse()
-            .map_err(|_| Error::Request(format!("{target:?} is too long for a URI")))?;
-        *request.headers_mut() = headers;
-
-        let response = self.inner.http.send(request).await?;
-        if response.head.status.is_success() {
-            return Ok(response);
-        }
-
-        let (status, headers) = (response.head.status, response.head.headers.clone());
-        // The status is enough for an error, so it is returned even if the body cannot be read.
-        let body = response.collect(ERROR_BYTES_MAX).await.unwrap_or_default();
-        Err(xml::error(status, &headers, &body))
-    }
-
-    /// Returns the payload's digest for the signature, or its substitute.
-    fn digest(&self, payload: &Payload) -> String {
-        if self.inner.signer.is_none() || payload.length() == 0 {
-            return EMPTY_SHA256.into();
-        }
-        match self.inner.payload {
-            PayloadMode::Unsigned => UNSIGNED_PAYLOAD.into(),
-            PayloadMode::Signed => payload.sha256().unwrap_or_else(|| UNSIGNED_PAYLOAD.into()),
-        }
     }
 }

@@ -101,7 +101,7 @@ impl S3Client {
         let mut query = version.query();
         query.push((name, ""));
         let call = S3Call { headers, ..S3Call::object(Method::PUT, bucket, &version.key)? };
-        self.call(call.query(&query).payload(document.into_bytes().into())).await.map(drop)
+        self.call(call.query(&query).document(document)).await.map(drop)
     }
 
     /// Returns MinIO's JSON document about the quota of a bucket. S3 has no quotas.

@@ -10,8 +10,10 @@ use http::StatusCode;
 use thiserror::Error as ThisError;
 
 /// S3 error codes after which the same request may be sent again later.
-const RETRY_CODES: [&str; 4] =
-    ["SlowDown", "InternalError", "ServiceUnavailable", "RequestTimeout"];
+const RETRY_CODES: [&str; 3] = ["InternalError", "ServiceUnavailable", "RequestTimeout"];
+/// The codes with which servers ask for fewer requests, besides the status 429.
+const THROTTLING_CODES: [&str; 5] =
+    ["SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests", "RequestLimitExceeded"];
 
 /// A failed operation.
 #[derive(Debug, ThisError)]
@@ -60,12 +62,12 @@ impl From<http_client::Error> for Error {
 }
 
 /// An error response of an S3 server.
-#[derive(Debug, Clone, PartialEq, Eq, ThisError)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, ThisError)]
 #[error("{}", self.describe())]
 pub struct S3Error {
     /// HTTP status.
     pub status: StatusCode,
-    /// S3 error code such as `NoSuchKey`. Empty if the server sent none, as for every HEAD request.
+    /// S3 error code such as `NoSuchKey`. Empty if the server sent none, as for most HEAD requests.
     pub code: String,
     /// The server's explanation; may be empty.
     pub message: String,
@@ -74,6 +76,12 @@ pub struct S3Error {
     pub reason: String,
     /// The server's id of the request, to be quoted to its operator; may be empty.
     pub request_id: String,
+    /// The region of the bucket or the server, if the response names it.
+    pub region: String,
+    /// How long the server asks the client to wait.
+    pub retry_after: Option<Duration>,
+    /// Whether the client has changed the form of its requests, so that a repetition may succeed.
+    pub is_adapted_to: bool,
 }
 
 impl S3Error {
@@ -109,6 +117,27 @@ impl Error {
         self.s3().is_some_and(|error| error.status == StatusCode::NOT_FOUND)
     }
 
+    /// Returns whether the server asks for fewer requests.
+    pub fn is_throttling(&self) -> bool {
+        self.s3().is_some_and(|error| {
+            // MinIO has the same codes for an object that has lost too many shards.
+            let is_damaged = error.message.contains("unreadable");
+            error.status == StatusCode::TOO_MANY_REQUESTS
+                || (THROTTLING_CODES.contains(&error.code.as_str()) && !is_damaged)
+        })
+    }
+
+    /// Returns whether a read has failed because the object has SSE-C. That has no code of its own,
+    /// but all servers speak of encryption.
+    pub fn needs_customer_key(&self) -> bool {
+        self.s3().is_some_and(|error| {
+            let text = format!("{} {}", error.code, error.message).to_lowercase();
+            error.status == StatusCode::BAD_REQUEST
+                && text.contains("encrypt")
+                && !text.contains("kms")
+        })
+    }
+
     /// Returns a name for counting errors: the S3 code if there is one, otherwise the kind of
     /// failure.
     pub fn kind(&self) -> String {
@@ -132,6 +161,7 @@ impl Error {
             Self::Transport(error) => idempotent && !error.is_user(),
             Self::S3(error) => {
                 matches!(error.status.as_u16(), 500 | 502 | 503 | 504)
+                    || self.is_throttling()
                     || RETRY_CODES.contains(&error.code.as_str())
             }
             _ => false,

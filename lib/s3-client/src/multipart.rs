@@ -17,6 +17,8 @@ pub struct UploadedPart {
     pub number: u16,
     /// Its entity tag, including the quotes.
     pub etag: String,
+    /// Whether the response to its upload named SSE-KMS. Its entity tag is then no MD5.
+    pub has_kms: bool,
 }
 
 /// A part that the server has.
@@ -79,7 +81,7 @@ impl S3Client {
             let body = self.call(S3Call::object(Method::GET, bucket, key)?.query(&query)).await?;
             let document: xml::ListPartsResult = xml::read("ListPartsResult", &body)?;
             parts.extend(document.part.into_iter().map(|part| StoredPart {
-                part: UploadedPart { number: part.part_number, etag: part.etag },
+                part: UploadedPart { number: part.part_number, etag: part.etag, has_kms: false },
                 size_bytes: part.size,
             }));
 
@@ -146,8 +148,10 @@ impl S3Client {
             .map(str::to_owned);
         let etag =
             etag.ok_or_else(|| Error::Response("a part was stored without an ETag".into()))?;
+        let encryption = response.head.headers.get("x-amz-server-side-encryption");
+        let has_kms = encryption.is_some_and(|it| it.as_bytes().starts_with(b"aws:kms"));
         response.collect(xml::DOCUMENT_BYTES_MAX).await?;
-        Ok(UploadedPart { number, etag })
+        Ok(UploadedPart { number, etag, has_kms })
     }
 
     /// Creates the object from its parts, which must be in order, and returns its entity tag.
@@ -177,8 +181,8 @@ impl S3Client {
             ..S3Call::object(Method::POST, bucket, key)?.query(&query).payload(payload)
         };
 
-        let document: xml::CompleteMultipartUploadResult =
-            xml::read("CompleteMultipartUploadResult", &self.call(call).await?)?;
+        let (_, document): (_, xml::CompleteMultipartUploadResult) =
+            self.send_slow(call, "CompleteMultipartUploadResult").await?;
         Ok(document.etag)
     }
 
@@ -201,7 +205,8 @@ mod tests {
     #[test]
     fn parts_are_known_by_their_content() {
         let etag = "\"900150983cd24fb0d6963f7d28e17f72\"".to_owned();
-        let stored = StoredPart { part: UploadedPart { number: 1, etag }, size_bytes: 3 };
+        let stored =
+            StoredPart { part: UploadedPart { number: 1, etag, has_kms: false }, size_bytes: 3 };
         assert!(stored.is_equal(b"abc") && !stored.is_equal(b"abd"));
     }
 }

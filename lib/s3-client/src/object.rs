@@ -1,12 +1,10 @@
 //! Operations on single objects, and DeleteObjects.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use http::header::{CONTENT_LENGTH, ETAG, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use http_client::Response;
-use md5::{Digest, Md5};
 
 use crate::body::Payload;
 use crate::client::{S3Call, S3Client};
@@ -23,7 +21,6 @@ const DELETE_KEYS_MAX: usize = 1000;
 
 const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
-const CONTENT_MD5: HeaderName = HeaderName::from_static("content-md5");
 
 /// The server's response about an object it stored.
 #[derive(Debug, Clone)]
@@ -173,10 +170,8 @@ impl S3Client {
     ) -> Result<CopyOutcome, Error> {
         let value = HeaderValue::from_str(source).expect("an encoded path fits a header");
         call.headers.insert(COPY_SOURCE, value);
-        let mut response = self.send(call).await?;
-        let headers = std::mem::take(&mut response.head.headers);
-        let body = response.collect(xml::DOCUMENT_BYTES_MAX).await?;
-        let document: xml::CopyObjectResult = xml::read("CopyObjectResult", &body)?;
+        let (headers, document): (_, xml::CopyObjectResult) =
+            self.send_slow(call, "CopyObjectResult").await?;
         Ok(CopyOutcome { headers, etag: document.etag })
     }
 
@@ -323,15 +318,17 @@ impl S3Client {
             )));
         }
 
-        let document = xml::delete_request(objects);
-        let digest = STANDARD.encode(Md5::digest(document.as_bytes()));
-        let mut call = S3Call::bucket(Method::POST, bucket)?
-            .query(&[("delete", "")])
-            .payload(document.into_bytes().into());
-        call.headers
-            .insert(CONTENT_MD5, HeaderValue::from_str(&digest).expect("base64 fits a header"));
-
-        let result: xml::DeleteResult = xml::read("DeleteResult", &self.call(call).await?)?;
+        let call = S3Call::bucket(Method::POST, bucket)?.query(&[("delete", "")]);
+        let body = match self.call(call.document(xml::delete_request(objects))).await {
+            // Google Cloud Storage has used both codes for an operation that it lacks.
+            Err(Error::S3(error))
+                if matches!(&*error.code, "NotImplemented" | "InvalidArgument") =>
+            {
+                return self.delete_singly(bucket, objects).await;
+            }
+            body => body?,
+        };
+        let result: xml::DeleteResult = xml::read("DeleteResult", &body)?;
         let errors = result.errors.into_iter();
         Ok(errors
             .map(|error| DeleteFailure {
@@ -341,6 +338,34 @@ impl S3Client {
                 message: error.message,
             })
             .collect())
+    }
+
+    async fn delete_singly(
+        &self,
+        bucket: &str,
+        objects: &[(&str, Option<&str>)],
+    ) -> Result<Vec<DeleteFailure>, Error> {
+        let deletions = objects.iter().map(|&(key, version_id)| async move {
+            let deleted = match version_id {
+                Some(id) => self.delete_version(bucket, key, id).await,
+                None => self.delete_object(bucket, key).await,
+            };
+            match deleted {
+                Err(Error::S3(error)) if error.code != "NoSuchKey" => {
+                    let (key, version_id) = (key.to_owned(), version_id.map(str::to_owned));
+                    Ok(Some(DeleteFailure {
+                        key,
+                        version_id,
+                        code: error.code,
+                        message: error.message,
+                    }))
+                }
+                Ok(_) | Err(Error::S3(_)) => Ok(None),
+                Err(error) => Err(error),
+            }
+        });
+        // The client limits how many of them run at once.
+        Ok(try_join_all(Vec::from_iter(deletions)).await?.into_iter().flatten().collect())
     }
 }
 

@@ -55,17 +55,21 @@ impl S3Client {
         bucket: &str,
         name: &str,
         change: &SettingChange,
-        mut headers: HeaderMap,
+        headers: HeaderMap,
     ) -> Result<(), Error> {
-        let call = match change {
+        let mut call = match change {
             SettingChange::Keep => return Ok(()),
             SettingChange::Delete => S3Call::bucket(Method::DELETE, bucket)?,
-            SettingChange::Put(document, own) => {
-                headers.extend(own.clone());
-                S3Call::bucket(Method::PUT, bucket)?.payload(document.clone().into_bytes().into())
+            SettingChange::Put(document, headers) => {
+                let headers = headers.clone();
+                S3Call { headers, ..S3Call::bucket(Method::PUT, bucket)? }
+                    .document(document.clone())
             }
         };
-        self.call(S3Call { headers, ..call }.query(&[(name, "")])).await.map(drop)
+        for (name, value) in &headers {
+            call.headers.entry(name).or_insert_with(|| value.clone());
+        }
+        self.call(call.query(&[(name, "")])).await.map(drop)
     }
 
     /// Changes a setting without undoing a concurrent change. `decide` gets the current document,

@@ -114,7 +114,7 @@ impl S3Client {
         document: String,
     ) -> Result<(), Error> {
         let call = S3Call { key, ..S3Call::bucket(Method::PUT, bucket)? };
-        self.call(call.query(query).payload(document.into_bytes().into())).await.map(drop)
+        self.call(call.query(query).document(document)).await.map(drop)
     }
 
     /// Returns all versions and delete markers of the keys with this prefix: by key, then the

@@ -4,6 +4,7 @@
 //! and control characters cannot change them. Unknown elements are skipped, because servers differ.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
@@ -215,6 +216,7 @@ struct ErrorDocument {
     reason: String,
     request_id: String,
     bucket_name: String,
+    region: String,
 }
 
 /// Reads a document whose root element is `root`.
@@ -242,14 +244,12 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
         .and_then(|text| quick_xml::de::from_str(text).ok())
         .unwrap_or_default();
 
-    let header = || {
-        headers
-            .get("x-amz-request-id")
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or_default()
-            .to_owned()
-    };
-    let request_id = if document.request_id.is_empty() { header() } else { document.request_id };
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let or_header =
+        |text: String, name| if text.is_empty() { header(name).to_owned() } else { text };
+    let request_id = or_header(document.request_id, "x-amz-request-id");
+    let region = or_header(document.region, "x-amz-bucket-region");
+    let retry_after = header("retry-after").parse().ok().map(Duration::from_secs);
 
     // S3's message does not say which bucket is missing, and a copy involves two.
     let message = match document.code == "NoSuchBucket" && !document.bucket_name.is_empty() {
@@ -258,7 +258,17 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
     };
 
     let (code, reason) = (document.code, document.reason);
-    Error::S3(Box::new(S3Error { status, code, message, reason, request_id }))
+    let is_adapted_to = false;
+    Error::S3(Box::new(S3Error {
+        status,
+        code,
+        message,
+        reason,
+        request_id,
+        region,
+        retry_after,
+        is_adapted_to,
+    }))
 }
 
 /// Returns the body of a DeleteObjects request, which asks only for failures.
@@ -449,7 +459,8 @@ mod tests {
 
     #[test]
     fn complete_document_lists_parts() {
-        let text = complete_request(&[UploadedPart { number: 1, etag: "\"e\"".into() }]);
+        let text =
+            complete_request(&[UploadedPart { number: 1, etag: "\"e\"".into(), has_kms: false }]);
         assert!(text.contains("<Part><PartNumber>1</PartNumber><ETag>&quot;e&quot;</ETag></Part>"));
     }
 }

@@ -1,7 +1,7 @@
 //! Validated names of volumes, buckets and object keys.
 //!
 //! Invariants:
-//! * A [`BucketName`] follows S3's rules for general purpose buckets.
+//! * A [`BucketName`] follows S3's rules for general purpose buckets, but may be one that AWS reserves.
 //! * A [`KeyName`] has 1 to 1,024 bytes of UTF-8. It is never used as a file path, so `..`, `//`
 //!   and control characters are allowed.
 
@@ -53,7 +53,7 @@ impl BucketName {
 
     /// Checks `name` against S3's rules for general purpose buckets. It has 3 to 63 characters of
     /// a-z, 0-9, `.` and `-`, and begins and ends with a letter or digit. It does not contain `..`,
-    /// `.-` or `-.`, is not an IPv4 address, and has no reserved prefix or suffix.
+    /// `.-` or `-.`, and is not an IPv4 address.
     pub fn new(name: &str) -> Result<Self, NameError> {
         let refuse = |why| Err(NameError::Bucket(name.chars().take(80).collect(), why));
         let bytes = name.as_bytes();
@@ -84,16 +84,21 @@ impl BucketName {
             return refuse("it must not look like an IP address");
         }
 
+        Ok(Self(name.into()))
+    }
+
+    /// Rejects the prefixes and suffixes that AWS reserves for new buckets. MinIO allows them.
+    pub fn check_unreserved(&self) -> Result<(), NameError> {
+        let name = self.as_str();
         let reserved_prefix =
             ["xn--", "sthree-", "amzn-s3-demo-"].iter().any(|p| name.starts_with(p));
         let reserved_suffix = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3"]
             .iter()
             .any(|s| name.ends_with(s));
         if reserved_prefix || reserved_suffix {
-            return refuse("it has a reserved prefix or suffix");
+            return Err(NameError::Bucket(name.to_owned(), "it has a reserved prefix or suffix"));
         }
-
-        Ok(Self(name.into()))
+        Ok(())
     }
 
     /// Returns the name.

@@ -24,13 +24,16 @@ use crate::server::Om;
 use crate::state::buckets::bucket;
 use crate::state::credentials::access;
 use crate::state::iam::entity::{EditEntities, EditReview};
+use crate::state::iam::limits::IamLimits;
 use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
 use crate::state::iam::rows::{self, iam_error, no_such};
-use crate::state::iam::{account, admin, describe_keys, is_revocation, names};
+use crate::state::iam::{account, admin, describe_keys, is_revocation, names, policy_size};
 use crate::state::{RowsExt, StateError};
 
-/// The lengths that an imported access key id may have.
-const ACCESS_KEY_BYTES: std::ops::RangeInclusive<usize> = 3..=128;
+/// Minimum length of an imported access key id.
+const ACCESS_KEY_BYTES_MIN: usize = 3;
+/// Its maximum length within the limits of AWS.
+const ACCESS_KEY_BYTES_MAX: usize = 128;
 /// The lengths that an imported secret may have.
 const SECRET_BYTES: std::ops::RangeInclusive<usize> = 8..=256;
 /// Maximum number of attempts to review and propose a change. Changes are serialized per account,
@@ -195,13 +198,19 @@ async fn review_and_propose(
     for _ in 0..REVIEWS_MAX {
         // The thread owns the guard, because it keeps running if the caller disconnects.
         let (turn, request, seed) = (turn.clone(), request.clone(), wire::random::array());
+        let configured = om.config().iam_limits;
         let review = move |view: &ReadView| {
             let _turn = turn;
             admin::check(view, &request)?;
+            let account = rows::account(view, &request.account)?;
+            let limits = account.limits.max(configured);
+            if limits == IamLimits::Minio {
+                policy_size::check(view, &request, limits)?;
+            }
             let review = EditReview {
                 access_version: view.current()?.access_version,
-                is_revocation: rows::account(view, &request.account)?.quota.bytes.is_some()
-                    && is_revocation(view, &request)?,
+                is_revocation: account.quota.bytes.is_some() && is_revocation(view, &request)?,
+                limits,
             };
             Ok(EditEntities { request, seed, review: Some(review) })
         };
@@ -289,7 +298,7 @@ fn seal(om: &Om, edit: &mut KeyEdit) -> Result<(), Rejection> {
     let KeyEdit::Add { access_key, secret, .. } = edit else { return Ok(()) };
     let invalid = |message: &str| Rejection::Iam(IamErrorKind::ValidationError, message.to_owned());
     let KeySecret::Plain(plain) = secret else { return Err(invalid("The secret is sealed.")) };
-    check_access_key(access_key, Some(plain)).map_err(invalid)?;
+    check_access_key(access_key, Some(plain), om.config().iam_limits).map_err(|it| invalid(&it))?;
 
     let nonce = wire::random::array();
     let sealed = om.cipher().seal(access_key, &plain.0, &nonce);
@@ -297,16 +306,29 @@ fn seal(om: &Om, edit: &mut KeyEdit) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks the syntax of an access key id (3 to 128 letters, digits or characters of `+=.@_-`), and
-/// the length of its secret if one is given (8 to 256 bytes). The error is a message for the user.
-pub fn check_access_key(access_key: &str, secret: Option<&Secret>) -> Result<(), &'static str> {
-    // Signatures separate their parts by slashes, commas, colons and blanks.
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+=.@_-".contains(&byte);
-    if !ACCESS_KEY_BYTES.contains(&access_key.len()) || !access_key.bytes().all(is_plain) {
-        return Err("An access key must have 3 to 128 letters, digits or characters of +=.@_-");
+/// Checks the syntax of an access key id, and the length of its secret if one is given. The error
+/// is a message for the user.
+pub fn check_access_key(
+    access_key: &str,
+    secret: Option<&Secret>,
+    limits: IamLimits,
+) -> Result<(), String> {
+    // Signatures separate their parts by commas.
+    let is_signable = access_key.len() >= ACCESS_KEY_BYTES_MIN && !access_key.contains(',');
+    match (limits, limits.check_name(access_key, ACCESS_KEY_BYTES_MAX)) {
+        (_, Ok(())) if is_signable => {}
+        (IamLimits::Aws, _) => {
+            return Err(
+                "An access key must have 3 to 128 letters, digits or characters of +=.@_-".into()
+            );
+        }
+        (IamLimits::Minio, Ok(())) => {
+            return Err("An access key must have at least 3 characters, and no comma.".into());
+        }
+        (IamLimits::Minio, Err(rule)) => return Err(format!("An access key must have {rule}")),
     }
     if secret.is_some_and(|secret| !SECRET_BYTES.contains(&secret.0.len())) {
-        return Err("A secret key must have 8 to 256 bytes.");
+        return Err("A secret key must have 8 to 256 bytes.".into());
     }
     Ok(())
 }

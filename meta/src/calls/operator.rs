@@ -41,6 +41,7 @@ use crate::workers::{lifecycle_status, preview_lifecycle};
 impl Handle for GetOmOverview {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<OmOverview, CallError> {
         let lifecycle_pass_ms = memory.lifecycle.lock().pass_ms();
+        let abandoned_uploads = *memory.abandoned_uploads.lock();
         let delete_grace_ms = om.delete_grace_ms();
         let (config, lock_clock) = (om.config().clone(), om.lock_clock().clone());
         let has_peers = om.has_peer_clocks();
@@ -51,6 +52,7 @@ impl Handle for GetOmOverview {
             Ok(OmOverview {
                 is_clock_held,
                 lifecycle_pass_ms,
+                abandoned_uploads,
                 ..overview(view, delete_grace_ms, clock)?
             })
         };
@@ -229,6 +231,7 @@ fn overview(
 
     Ok(OmOverview {
         lifecycle_pass_ms: None,
+        abandoned_uploads: Default::default(),
         volumes: view.count_rows(VOLUME)?,
         buckets: bucket::count(view, COUNTED_MAX)? as u64,
         keys: used.keys.max(0) as u64,

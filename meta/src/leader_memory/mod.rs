@@ -100,6 +100,8 @@ pub(crate) struct LeaderMemory {
     /// In group 0: the round-robin counter for placing new buckets.
     pub(crate) buckets_placed: AtomicUsize,
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
+    /// What the last pass of `workers::idle_uploads` found.
+    pub(crate) abandoned_uploads: Mutex<wire::om::operator::AbandonedUploads>,
     /// Held while a preview of lifecycle rules waits for the scan throttle and reads. So any number
     /// of previews delay the workers' scans no more than one does.
     pub(crate) previewing: tokio::sync::Mutex<()>,
@@ -194,6 +196,7 @@ impl LeaderMemory {
             iam_reads: AccountLocks::default(),
             iam_changes: AccountLocks::default(),
             lifecycle: Mutex::default(),
+            abandoned_uploads: Mutex::default(),
             previewing: tokio::sync::Mutex::default(),
             claims: Mutex::default(),
             reconciliation: ReconciliationMemory::default(),

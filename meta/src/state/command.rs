@@ -47,6 +47,7 @@ use crate::state::groups::replicated_settings::{CopySharedRow, FinishCopy};
 use crate::state::iam::entity::EditEntities;
 use crate::state::journal::changes::{KeepWatch, LimitJournal, TrimWatch};
 use crate::state::journal::subscription::SetTarget;
+use crate::state::objects::idle_uploads::AbortIdleUpload;
 use crate::state::objects::lifecycle::{MoveVersions, NoteLifecycle};
 use crate::state::objects::multipart::ExpireUploads;
 use crate::state::recovery::damage::DropDamagedKey;
@@ -187,6 +188,7 @@ commands! {
     81 => SetRootKey,
     82 => PostponeDeletion,
     83 => RecordProvisioning,
+    84 => AbortIdleUpload,
 }
 
 /// MessagePack's marker of an array with three elements. The array around a body is written
@@ -253,6 +255,7 @@ impl Command {
                 | Self::CommitPart(_)
                 | Self::CompleteUpload(_)
                 | Self::AbortUpload(_)
+                | Self::AbortIdleUpload(_)
                 | Self::CreateBucket(_)
                 | Self::ReserveName(_)
                 | Self::CreateReserved(_)

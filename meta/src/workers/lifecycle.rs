@@ -176,7 +176,7 @@ fn waiting(
     (waiting, place.unwrap_or_default())
 }
 
-fn is_paused(om: &Om) -> Result<bool, Failure> {
+pub(super) fn is_paused(om: &Om) -> Result<bool, Failure> {
     let row = om.applied_view()?.row::<u64>(META, META_LIFECYCLE_PAUSED);
     row.map(|row| row.is_some()).map_err(|error| om.fault(&error))
 }
@@ -276,13 +276,16 @@ async fn process_page(
         }
     }
 
-    let from = place.clone();
+    let (from, has_lock) = (place.clone(), info.settings.lock.is_some());
     let (bucket, single_replica_classes) = (info.id, om.config().single_replica_classes.clone());
     let read = om.scan(move |view, deadline| {
         let document = bucket_config::get(view, bucket, &LIFECYCLE)?;
-        let Some(rules) = document.and_then(|document| Lifecycle::decode(&document)) else {
+        let Some(mut rules) = document.and_then(|document| Lifecycle::decode(&document)) else {
             return Ok(None);
         };
+        if has_lock {
+            rules.keep_keys();
+        }
         let (now_ms, rows_max, found_max) = (until_ms, ROWS_MAX, ACTIONS_MAX);
         let search = LifecycleSearch {
             bucket,
@@ -469,7 +472,7 @@ fn count<'f>(counts: &mut LifecycleCounts, found: impl IntoIterator<Item = &'f L
                 counts.moved += 1;
                 counts.moved_bytes += size;
             }
-            LifecycleTarget::Current(_) => {
+            LifecycleTarget::Current(_) | LifecycleTarget::Last(..) => {
                 counts.objects += 1;
                 counts.object_bytes += size;
             }
@@ -512,7 +515,9 @@ async fn take_step<'f>(
     }
 
     let version = |found: &LifecycleAction| match found.target {
-        LifecycleTarget::Noncurrent(name, ..) | LifecycleTarget::LoneMarker(name) => {
+        LifecycleTarget::Noncurrent(name, ..)
+        | LifecycleTarget::Last(name, _)
+        | LifecycleTarget::LoneMarker(name) => {
             Some(DeletedVersion { name, bypasses_governance: false, judged_ms: None })
         }
         LifecycleTarget::Current(_) | LifecycleTarget::Upload(_) => None,
@@ -673,7 +678,7 @@ pub(crate) fn preview(
         }
 
         let kind = match found.target {
-            LifecycleTarget::Current(_) => "object",
+            LifecycleTarget::Current(_) | LifecycleTarget::Last(..) => "object",
             LifecycleTarget::Noncurrent(..) => "noncurrent version",
             LifecycleTarget::LoneMarker(_) => "delete marker",
             LifecycleTarget::Upload(_) => "upload",

@@ -18,6 +18,7 @@
 mod age;
 mod encryption_audit;
 mod group_report;
+mod idle_uploads;
 mod inspection;
 pub(crate) mod journal_quota;
 mod lease_keeper;
@@ -62,6 +63,7 @@ pub(crate) fn start(om: &Arc<Om>, memory: Arc<LeaderMemory>) -> Vec<JoinHandle<(
         workers.start(om, reclaim::WorkQueue::default()),
         workers.start(om, reclaim::DeletionHandover::default()),
         workers.start(om, reclaim::UploadExpiry::default()),
+        workers.start(om, idle_uploads::IdleUploads::default()),
         workers.start(om, retire::ContainerRetirement::default()),
         workers.start(om, unpinning::Unpinning::default()),
         workers.start(om, lifecycle::LifecycleWorker),

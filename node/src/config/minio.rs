@@ -49,6 +49,11 @@ const VARIABLES: &[(&str, &str, Conversion)] = &[
     ("MINIO_API_CORS_ALLOW_ORIGIN", "s3.cors_origins", list),
     ("MINIO_SERVER_URL", "console.s3_url", text),
     ("MINIO_BROWSER_REDIRECT_URL", "console.url", text),
+    ("MINIO_API_ROOT_ACCESS", "node.root_access", exactly_on),
+    ("MINIO_API_TRUSTED_PROXIES", "s3.trusted_proxies", proxies),
+    ("MINIO_API_STALE_UPLOADS_EXPIRY", "om.stale_upload_expiry", text),
+    ("MINIO_IDLE_TIMEOUT", "s3.idle_timeout", text),
+    ("MINIO_READ_HEADER_TIMEOUT", "s3.header_timeout", text),
 ];
 
 /// The variables of MinIO that have not been used yet.
@@ -76,6 +81,12 @@ impl Variables {
         }
         for (name, key, convert) in VARIABLES {
             let Some(value) = self.unused.get(*name) else { continue };
+            // MinIO takes a duration of zero for its default.
+            if (name.ends_with("_TIMEOUT") || name.ends_with("_EXPIRY"))
+                && value.trim_end_matches(char::is_alphabetic) == "0"
+            {
+                continue;
+            }
             if set_default(table, key, convert(value).with_context(|| format!("{name}={value}"))?) {
                 self.unused.remove(*name);
             }
@@ -90,6 +101,7 @@ impl Variables {
         set_default(table, "s3.address", s3.to_string().into());
         set_default(table, "admin.address", admin.to_string().into());
         set_default(table, "s3.cors_origins", vec!["*"].into());
+        set_default(table, "om.stale_upload_expiry", "24h".into());
         Ok(())
     }
 
@@ -185,6 +197,16 @@ impl Variables {
 
 fn text(value: &str) -> anyhow::Result<Value> {
     Ok(value.into())
+}
+
+/// MinIO takes every other value of such a variable for off, even `ON` and `true`.
+fn exactly_on(value: &str) -> anyhow::Result<Value> {
+    Ok((value == "on").into())
+}
+
+fn proxies(value: &str) -> anyhow::Result<Value> {
+    let is_none = ["none", "off"].contains(&value.trim().to_lowercase().as_str());
+    list(&if is_none { String::new() } else { value.replace([';', ' '], ",") })
 }
 
 fn list(value: &str) -> anyhow::Result<Value> {

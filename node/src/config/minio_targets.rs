@@ -115,16 +115,18 @@ impl TargetVariables<'_> {
                 format!("redis://{}/{}", self.required("ADDRESS")?, self.required("KEY")?)
             }
             TargetKind::Kafka => {
+                let mut query = "";
                 if self.is_on("SASL") {
-                    if self.take("SASL_MECHANISM").is_some_and(|it| it.to_lowercase() != "plain") {
-                        return Err("the only supported SASL mechanism is plain".to_owned());
-                    }
+                    // MinIO takes any other name for PLAIN.
+                    query = match self.take("SASL_MECHANISM").as_deref() {
+                        Some("sha256") => "?sasl=scram-sha-256",
+                        Some("sha512") => "?sasl=scram-sha-512",
+                        _ => "",
+                    };
                     (user, secret) = (self.take("SASL_USERNAME"), self.take("SASL_PASSWORD"));
                 }
-                // The client discovers the other brokers from the first one.
                 let (brokers, topic) = (self.required("BROKERS")?, self.required("TOPIC")?);
-                let first = brokers.split(',').next().unwrap_or_default().trim();
-                format!("{}://{first}/{topic}", self.scheme(kind))
+                format!("{}://{}/{topic}{query}", self.scheme(kind), brokers.replace(' ', ""))
             }
             TargetKind::Webhook | TargetKind::S3 => {
                 let (url, basic) = split_credentials(&self.required("ENDPOINT")?);
@@ -201,7 +203,7 @@ mod tests {
              NATS_ENABLE_1=on NATS_ADDRESS_1=n:1 NATS_SUBJECT_1=s NATS_TLS_1=on NATS_TOKEN_1=t \
              REDIS_ENABLE_1=true REDIS_ADDRESS_1=r:1 REDIS_KEY_1=k REDIS_FORMAT_1=access \
              KAFKA_ENABLE_1=on KAFKA_BROKERS_1=a:1,b:2 KAFKA_TOPIC_1=t KAFKA_SASL_1=on \
-             KAFKA_SASL_USERNAME_1=u KAFKA_SASL_PASSWORD_1=p",
+             KAFKA_SASL_USERNAME_1=u KAFKA_SASL_PASSWORD_1=p KAFKA_SASL_MECHANISM_1=sha512",
         );
         assert_eq!(
             targets,
@@ -211,7 +213,7 @@ mod tests {
                 "arn:minio:sqs::c:webhook MINIO_NOTIFY_WEBHOOK_ENDPOINT_c is not set",
                 "arn:minio:sqs::1:nats tls://n:1/s MinioPlainNats t",
                 "arn:minio:sqs::1:redis redis://r:1/k MinioRedisList ",
-                "arn:minio:sqs::1:kafka kafka://a:1/t Minio p",
+                "arn:minio:sqs::1:kafka kafka://a:1,b:2/t?sasl=scram-sha-512 Minio p",
             ]
         );
         assert_eq!(

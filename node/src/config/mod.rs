@@ -93,6 +93,7 @@ mod tests {
             all_accounts: false,
         });
         config.vault.address = Some("u".into());
+        config.om.stale_upload_expiry = Some("1d".parse().unwrap());
 
         let table = toml::Table::try_from(&config).unwrap();
         let mut seen = Vec::new();

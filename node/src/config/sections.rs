@@ -165,6 +165,9 @@ pub struct Node {
     /// the import is incomplete, or MinIO has changed its data since the import. The startup error
     /// gives the value to set.
     pub minio_accept: String,
+    /// Whether clients of this node may act as the root user. Provisioning files and the cluster key
+    /// work regardless.
+    pub root_access: bool,
 }
 
 impl Default for Node {
@@ -176,6 +179,7 @@ impl Default for Node {
             listen: None,
             compat: Compat::None,
             minio_accept: String::new(),
+            root_access: true,
         }
     }
 }
@@ -274,6 +278,10 @@ pub struct S3 {
     /// Size of new blocks, from 1 MiB to 256 MiB. Above the default, `s3.body_memory` must be at
     /// least four times this size.
     pub block_size: Size,
+    /// How long a connection may stay idle. Above the default, a transfer may also pause this long.
+    pub idle_timeout: Span,
+    /// How long a client may take to send the headers of a request.
+    pub header_timeout: Span,
     /// How long requests in progress may continue after a signal to stop.
     pub shutdown_deadline: Span,
     /// PEM file with the certificate chain. Enables HTTPS on the S3 port.
@@ -315,6 +323,8 @@ impl Default for S3 {
             trusted_proxies: Vec::new(),
             body_memory: None,
             block_size: Size(defaults.block_bytes as u64),
+            idle_timeout: Span(defaults.idle_timeout),
+            header_timeout: Span(defaults.header_timeout),
             shutdown_deadline: Span(defaults.shutdown_deadline),
             certificate: None,
             key: None,
@@ -476,6 +486,9 @@ pub struct Om {
     pub delete_grace: Span,
     /// Time after which the blocks of an unfinished write are reclaimed.
     pub open_key_expire_after: Span,
+    /// Time without a new part after which a multipart upload is aborted, unless a lifecycle rule
+    /// decides that. The default is never, and `24h` in the drop-in mode.
+    pub stale_upload_expiry: Option<Span>,
     /// For tests: how often freed blocks are handed to SCM.
     pub deletion_interval: Span,
     /// Maximum number of changes that a bucket queues for events and replication. Beyond it, the
@@ -498,6 +511,7 @@ impl Default for Om {
             cache: Size(OmConfig::CACHE_BYTES as u64),
             delete_grace: span(OmConfig::DELETE_GRACE_MS),
             open_key_expire_after: span(OmConfig::OPEN_KEY_EXPIRE_AFTER_MS),
+            stale_upload_expiry: None,
             deletion_interval: span(OmConfig::DELETION_INTERVAL_MS),
             journal_changes_max: OmConfig::JOURNAL_CHANGES_MAX,
             lifecycle_day: span(Day::REAL.ms()),

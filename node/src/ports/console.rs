@@ -37,7 +37,7 @@ impl LocalGateway {
         let _ = self.0.set(Arc::downgrade(gateway));
     }
 
-    fn get(&self) -> Option<Arc<Gateway>> {
+    pub(crate) fn get(&self) -> Option<Arc<Gateway>> {
         self.0.get().and_then(Weak::upgrade)
     }
 }

@@ -16,5 +16,6 @@ pub(crate) mod importing;
 pub(crate) mod listeners;
 mod minio_targets;
 pub(crate) mod s3;
-mod vault;
+pub(crate) mod vault;
+pub(crate) mod vault_token;
 pub(crate) mod web_identity;

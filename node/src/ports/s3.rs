@@ -6,9 +6,7 @@ use std::time::Duration;
 use admin::Readiness;
 use anyhow::{Context, bail};
 use futures_util::future::BoxFuture;
-use gateway::{
-    AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, KeyService, MinioMode,
-};
+use gateway::{AccessLog, DatanodeList, EventOrigin, Gateway, GatewayConfig, MinioMode};
 use platform::open_files;
 use rpc::router::OmRouter;
 use rpc::service::{CallError, OmService, ScmService, call_scm};
@@ -19,7 +17,6 @@ use wire::om::{Authority, CreateBucket, NewBucketOptions, Rejection, UserId, Use
 use wire::scm::operator::{DatanodeInfo, ListDatanodes};
 use wire::status::Status;
 
-use super::vault::Vault;
 use crate::config::Config;
 use crate::recovery::upgrade::Upgrade;
 use crate::roles::Roles;
@@ -217,10 +214,8 @@ fn gateway_config(config: &Config, shared: GatewayConfig) -> anyhow::Result<Gate
         ),
         None => None,
     };
-    let vault = Vault::of(&config.vault)?;
 
     Ok(GatewayConfig {
-        key_service: vault.map(|vault| Arc::new(vault) as Arc<dyn KeyService>),
         address: config.advertise.clone(),
         region: s3.region.clone(),
         strict_region: s3.strict_region,
@@ -238,6 +233,13 @@ fn gateway_config(config: &Config, shared: GatewayConfig) -> anyhow::Result<Gate
         slow_upload_bytes: (platform::memory::limit_bytes() / 8)
             .min(shared.slow_upload_bytes as u64) as usize,
         block_bytes: s3.block_size.0 as usize,
+        has_root_access: config.node.root_access,
+        idle_timeout: s3.idle_timeout.0,
+        header_timeout: s3.header_timeout.0,
+        body_rate_window: match s3.idle_timeout.0 > shared.idle_timeout {
+            true => s3.idle_timeout.0,
+            false => shared.body_rate_window,
+        },
         shutdown_deadline: s3.shutdown_deadline.0,
         access_log,
         bucket_log_interval: s3.bucket_log_interval.0,

@@ -16,8 +16,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::future::BoxFuture;
 use gateway::KeyService;
-use http::{HeaderValue, Request, StatusCode};
-use http_client::{Client, Endpoint, TrustStore, system_authorities};
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_client::{Authorities, Client, Endpoint, Proxy};
 use platform::task;
 use platform::user_file;
 use rpc::service::CallError;
@@ -36,7 +36,7 @@ const REQUESTS_MAX: usize = 16;
 /// How long Vault may take for a request, including the wait for a connection.
 /// Clients of S3 wait as long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of a response in bytes. A sealed data key has about 100.
+/// Maximum size of a response in bytes. The description of a token has about 1,000.
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// Vault's transit engine.
@@ -52,10 +52,10 @@ impl Vault {
         let Some(address) = &config.address else { return Ok(None) };
         let endpoint: Endpoint = address.parse().context("vault.address")?;
         let mut settings = http_client::Config { requests_max: REQUESTS_MAX, ..Default::default() };
+        settings.proxy = Proxy::of_environment(&endpoint);
         if endpoint.is_https() {
-            let authority =
-                config.ca.clone().or_else(system_authorities).context("vault.ca is missing")?;
-            settings.tls = Some(TrustStore::open(&authority, None).context("vault.ca")?);
+            let authorities = Authorities::open(config.ca.as_deref()).context("vault.ca")?;
+            settings.tls = Some(authorities.into_tls(None));
         }
 
         let token_file = config.token_file.clone().context("vault.token_file is missing")?;
@@ -80,31 +80,33 @@ impl Vault {
         let failed = |why: String| {
             Failure::new(Status::Internal, format!("Vault cannot {verb} with the key {key}: {why}"))
         };
-        // Read each time, because agents renew it.
-        let file = self.token_file.clone();
-        let token = task::spawn_blocking(move || user_file::read_secret(&file)).await;
-        let token = token.unwrap_or_else(|error| Err(error.into()));
-        let token = token
-            .map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
-        let token = HeaderValue::from_str(&token)
-            .map_err(|_| failed("the token is not a valid header value".to_owned()))?;
-
+        let token = self.token().await.map_err(failed)?;
         let path = format!("{}/{verb}/{key}", self.engine);
-        let (status, response) = self.post(&path, &token, body).await.map_err(failed)?;
+        let (status, response) = self.request(&path, &token, Some(body)).await.map_err(failed)?;
         if let (StatusCode::OK, Some(found)) = (status, response["data"][field].as_str()) {
             return Ok(found.to_owned());
         }
 
         let why = response["errors"][0].as_str().unwrap_or("no reason given");
-        if verb == "encrypt" && (status == StatusCode::NOT_FOUND || why.contains("key not found")) {
+        if (verb == "encrypt" && status == StatusCode::NOT_FOUND) || why.contains("key not found") {
             return Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(key.to_owned())));
+        }
+        // Clients would retry a 503, but only an operator of Vault can change these answers.
+        if status == StatusCode::BAD_REQUEST && why.contains("too old") {
+            let version = format!("This object's version of the key {key}");
+            return Err(Rejection::EncryptionKeyDisabled(version).into());
+        }
+        if status == StatusCode::BAD_REQUEST {
+            let message =
+                format!("Access Denied because Vault cannot {verb} with the key {key}: {why}");
+            return Err(Rejection::Iam(IamErrorKind::AccessDenied, message).into());
         }
 
         // Vault returns the same error for an expired token and for a denied operation. Only a
         // valid token can query its capabilities, which tells the two apart.
         if status == StatusCode::FORBIDDEN {
             let question = json!({ "paths": [path] });
-            let answer = self.post("sys/capabilities-self", &token, &question).await;
+            let answer = self.request("sys/capabilities-self", &token, Some(&question)).await;
             let (status, answer) = answer.map_err(failed)?;
             let capabilities = answer["capabilities"].as_array();
             // Encrypting with an unknown name would create the key, which this token may not do.
@@ -123,16 +125,30 @@ impl Vault {
         Err(failed(format!("{status}: {why}")).into())
     }
 
-    /// Sends a request, and returns the status and the JSON of its response, or why there is none.
-    async fn post(
+    /// Reads the token. That is done for each request, because an agent may replace it.
+    pub(super) async fn token(&self) -> Result<HeaderValue, String> {
+        let file = self.token_file.clone();
+        let token = task::spawn_blocking(move || user_file::read_secret(&file)).await;
+        let token = token.unwrap_or_else(|error| Err(error.into()));
+        let token =
+            token.map_err(|error| format!("read {}: {error}", self.token_file.display()))?;
+        HeaderValue::from_str(&token)
+            .map_err(|_| "the token is not a valid header value".to_owned())
+    }
+
+    /// Sends a POST, or without a body a GET. Returns the status and the JSON of its response, or
+    /// why there is none.
+    pub(super) async fn request(
         &self,
         path: &str,
         token: &HeaderValue,
-        body: &Value,
+        body: Option<&Value>,
     ) -> Result<(StatusCode, Value), String> {
-        let request = Request::post(format!("/v1/{path}"))
+        let request = Request::builder()
+            .method(if body.is_some() { Method::POST } else { Method::GET })
+            .uri(format!("/v1/{path}"))
             .header("x-vault-token", token)
-            .body(http_client::full(body.to_string()))
+            .body(http_client::full(body.map(Value::to_string).unwrap_or_default()))
             .map_err(|error| error.to_string())?;
         let exchange = async {
             let response = self.client.send(request).await?;

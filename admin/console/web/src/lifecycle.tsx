@@ -48,6 +48,8 @@ function ruleOf(rule: Element, at: number): Rule | undefined {
     [...rule.children].every(({ tagName }) => SHOWN.includes(tagName)) &&
     (!filter || [...filter.children].every(({ tagName }) => tagName === "Prefix")) &&
     !rule.querySelector("Expiration > Date, Expiration > ExpiredObjectDeleteMarker") &&
+    !rule.querySelector("ExpiredObjectAllVersions") &&
+    !(field(rule, "NewerNoncurrentVersions") && !field(rule, "NoncurrentDays")) &&
     // A field has one line.
     !/[\r\n]/.test(field(rule, "Prefix"));
   if (!isSimple) return undefined;
@@ -85,11 +87,14 @@ function sentences(rule: Element): string {
     },
   );
   const told = [
-    of("Expiration > Days") && `Objects${which} are deleted ${days(of("Expiration > Days"))}.`,
+    of("Expiration > Days") &&
+      `Objects${which} are deleted ${of("ExpiredObjectAllVersions") && "permanently with all their versions "}${days(of("Expiration > Days"))}.`,
+    of("DelMarkerExpiration") &&
+      `Deleted objects${which} lose all their versions ${days(of("DelMarkerExpiration > Days"))}.`,
     of("Expiration > Date") &&
       `Objects${which} are deleted on ${of("Expiration > Date").slice(0, 10)}.`,
     of("NoncurrentVersionExpiration") &&
-      `Old versions${which} are deleted permanently ${days(of("NoncurrentDays"))}${of("NewerNoncurrentVersions") && `, except the newest ${of("NewerNoncurrentVersions")}`}.`,
+      `Old versions${which} are deleted permanently${of("NoncurrentDays") && ` ${days(of("NoncurrentDays"))}`}${of("NewerNoncurrentVersions") && `, except the newest ${of("NewerNoncurrentVersions")}`}.`,
     of("DaysAfterInitiation") &&
       `Unfinished uploads${which} are deleted ${days(of("DaysAfterInitiation"))}.`,
     of("ExpiredObjectDeleteMarker") === "true" &&

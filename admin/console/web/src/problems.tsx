@@ -80,6 +80,8 @@ const TOPICS: Record<ProblemCode, [string, string]> = {
   upgrade_required: ["metadata", "guides/operations#upgrade-to-a-new-version"],
   key_rotation_unfinished: ["metadata", "guides/key-rotation"],
   access_log_failing: ["workers", "guides/operations#view-recent-requests-and-the-request-log"],
+  vault_token_failing: ["workers", "guides/encryption#use-hashicorp-vault-or-openbao-as-the-kms"],
+  abandoned_uploads: ["workers", "guides/lifecycle"],
   provisioning_conflict: ["metadata", "guides/provisioning#handle-errors-and-conflicts"],
   alerts_failing: ["targets", "guides/monitoring#send-alerts-to-ntfy-slack-or-mattermost"],
   certificate_expiring: ["nodes", "guides/tls#renew-a-certificate-without-a-restart"],

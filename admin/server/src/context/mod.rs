@@ -55,6 +55,8 @@ pub struct AdminContext {
     minio_usage: OnceLock<MinioUsage>,
     /// The dialect in which policies are stored, unless it is the default.
     policy_dialect: OnceLock<wire::om::PolicyDialect>,
+    /// Set if nobody may act as the root user.
+    pub(crate) disabled_root: OnceLock<()>,
     /// How a test event is sent.
     pub(crate) test_event_sender: OnceLock<TestEventSender>,
     /// The outcomes of this node's alerts and of their tests.
@@ -116,6 +118,7 @@ impl AdminContext {
             disk_set,
             minio_usage: OnceLock::new(),
             policy_dialect: OnceLock::new(),
+            disabled_root: OnceLock::new(),
             test_event_sender: OnceLock::new(),
             alert_log: OnceLock::new(),
             vault: OnceLock::new(),
@@ -168,6 +171,24 @@ impl AdminContext {
     pub fn set_policy_dialect(&self, dialect: wire::om::PolicyDialect) {
         // An error only means that the value was already set.
         let _ = self.policy_dialect.set(dialect);
+    }
+
+    /// Denies all calls with the root user's keys. The cluster key still works.
+    pub fn disable_root(&self) {
+        self.disabled_root.get_or_init(|| ());
+    }
+
+    /// Rejects a new bucket with a name that AWS reserves, except in the drop-in mode.
+    pub(crate) fn check_bucket_name(
+        &self,
+        name: &wire::names::BucketName,
+    ) -> crate::error::ApiResult<()> {
+        match name.check_unreserved() {
+            Err(error) if self.policy_dialect().is_aws() => {
+                Err(crate::error::ApiError::BadRequest(error.to_string()))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn policy_dialect(&self) -> wire::om::PolicyDialect {

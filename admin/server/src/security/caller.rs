@@ -47,6 +47,15 @@ impl AdminCaller {
         }
     }
 
+    /// Returns whether it has any key or session of the root user.
+    pub(crate) fn is_root(&self) -> bool {
+        match self {
+            Self::ClusterKey => false,
+            Self::Root => true,
+            Self::Member(member) => member.0.is_root_of(&member.0.user_id),
+        }
+    }
+
     /// Checks that it may call the endpoint with this name. `is_root_exposed` says whether root's
     /// secret was older than the cluster key before the signature was verified.
     pub(crate) fn authorize(

@@ -135,7 +135,11 @@ async fn authenticate(
     let is_root_exposed = KEY_ENDPOINTS.contains(&endpoint)
         && context.key_issuer.get().is_some_and(|issuer| issuer.is_root_exposed());
     let authorize = |caller: &AdminCaller| {
-        caller.authorize(is_root_exposed, endpoint, conditions).inspect_err(|_| {
+        let allowed = match context.disabled_root.get() {
+            Some(()) if caller.is_root() => Err(ApiError::Denied(wire::om::ROOT_DISABLED.into())),
+            _ => caller.authorize(is_root_exposed, endpoint, conditions),
+        };
+        allowed.inspect_err(|_| {
             if is_logged(&head, endpoint) {
                 let (by, address) =
                     (caller.name(), conditions.address.map(tracing::field::display));

@@ -1,7 +1,8 @@
-//! Checks what the cluster sends out: events and replicated objects, alerts, and access logs.
+//! Checks what the cluster sends out: events and replicated objects, alerts, and access logs. Also
+//! checks its token for Vault.
 
 use admin_api::{Problem, ProblemCode};
-use wire::cluster::worker::{ACCESS_LOG_WORKER, NodeWorkers, REPORT_STALE_MS};
+use wire::cluster::worker::{ACCESS_LOG_WORKER, NodeWorkers, REPORT_STALE_MS, VAULT_TOKEN_WORKER};
 use wire::om::{SubscriptionStatus, TargetInfo, TargetKind};
 
 use crate::status::wording::{duration, warning};
@@ -78,22 +79,39 @@ pub(super) fn alert_problem(target: &TargetInfo) -> Option<Problem> {
     Some(warning(ProblemCode::AlertsFailing, what, action).about(format!("alerts to {name}")))
 }
 
+/// Returns the nodes on which a worker fails, each with the error.
+fn failures<'a>(
+    reports: &'a [NodeWorkers],
+    name: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS).flat_map(move |report| {
+        let workers = report.workers.iter().filter(move |worker| worker.name == name);
+        workers.filter_map(|worker| Some((report.node.as_str(), worker.last_error.as_deref()?)))
+    })
+}
+
 /// Returns a problem for each gateway whose access log loses lines.
-pub(super) fn access_log_problems(reports: &[NodeWorkers]) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for report in reports.iter().filter(|report| report.age_ms < REPORT_STALE_MS) {
-        let workers = report.workers.iter().filter(|worker| worker.name == ACCESS_LOG_WORKER);
-        for error in workers.filter_map(|worker| worker.last_error.as_ref()) {
-            problems.push(
-                warning(
-                    ProblemCode::AccessLogFailing,
-                    format!("The access log of node {} is failing: {error}", report.node),
-                    "Requests are served but not logged. Check the directory of s3.access_log and \
-                     its free space. Logging resumes automatically",
-                )
-                .about(&report.node),
-            );
-        }
-    }
-    problems
+pub(super) fn access_log_problems(reports: &[NodeWorkers]) -> impl Iterator<Item = Problem> {
+    failures(reports, ACCESS_LOG_WORKER).map(|(node, error)| {
+        warning(
+            ProblemCode::AccessLogFailing,
+            format!("The access log of node {node} is failing: {error}"),
+            "Requests are served but not logged. Check the directory of s3.access_log and its free \
+             space. Logging resumes automatically",
+        )
+        .about(node)
+    })
+}
+
+/// Returns a problem for each node that cannot keep its token for Vault valid.
+pub(super) fn vault_problems(reports: &[NodeWorkers]) -> impl Iterator<Item = Problem> {
+    failures(reports, VAULT_TOKEN_WORKER).map(|(node, error)| {
+        warning(
+            ProblemCode::VaultTokenFailing,
+            format!("Node {node} cannot renew its token for Vault: {error}"),
+            "Without a valid token, objects with SSE-KMS can be neither read nor written. Check that \
+             Vault is reachable, or write a periodic token to vault.token_file",
+        )
+        .about(node)
+    })
 }

@@ -11,11 +11,11 @@ use wire::clock::UnixMs;
 use wire::cluster::group::{GroupInfo, MemberInfo, MemberRole};
 use wire::cluster::worker::LIFECYCLE_WORKER;
 use wire::limits::DELETE_GRACE_DEFAULT_MS;
-use wire::om::operator::OmOverview;
+use wire::om::operator::{AbandonedUploads, OmOverview};
 
 use super::outlook::unless_paused;
 use crate::status::tolerance;
-use crate::status::wording::{critical, list, metadata_of, warning};
+use crate::status::wording::{critical, list, metadata_of, size, warning};
 
 /// Freed blocks are reported if they wait this much longer than their grace period.
 pub(super) const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
@@ -118,6 +118,7 @@ pub(super) fn job_problems(
     for (id, om) in status.om_overviews() {
         let mut found = Vec::from_iter(late_deletion(om, paused, now_ms));
         found.extend(clock_problems(om));
+        found.extend(abandoned_uploads(om));
         found.extend(late_lifecycle(om).filter(|_| !paused.contains(LIFECYCLE_WORKER)));
         for problem in found.iter_mut().filter(|_| !id.is_first()) {
             problem.what = format!("Metadata group {id}: {}", problem.what);
@@ -137,6 +138,23 @@ fn late_deletion(om: &OmOverview, paused: &BTreeSet<String>, now_ms: UnixMs) -> 
             ProblemCode::DeletionLate,
             format!("The space of deleted objects has not been freed for {} h", age_ms / 3_600_000),
             unless_paused(paused, "deletion", promise),
+        )
+    })
+}
+
+/// Returns a problem if abandoned uploads take 10 GiB, or 64 MiB and a twentieth of all data.
+pub(super) fn abandoned_uploads(om: &OmOverview) -> Option<Problem> {
+    let AbandonedUploads { count, bytes } = om.abandoned_uploads;
+    let significant_bytes = ((om.bytes + om.upload_bytes) / 20).clamp(64 << 20, 10 << 30);
+    (bytes >= significant_bytes).then(|| {
+        warning(
+            ProblemCode::AbandonedUploads,
+            format!(
+                "Unfinished multipart uploads without a new part for a week take {} ({count} in all)",
+                size(bytes)
+            ),
+            "To abort them, set om.stale_upload_expiry, or give their buckets a lifecycle rule with \
+             AbortIncompleteMultipartUpload",
         )
     })
 }

@@ -290,6 +290,7 @@ fn assemble(
     let workers = scm.workers.unwrap_or_default();
     let mut problems = protection::problems(status.raft_groups(), &workers);
     problems.extend(delivery::access_log_problems(&workers));
+    problems.extend(delivery::vault_problems(&workers));
     problems.extend(delivery::target_problems(&status.targets));
     problems.extend(status.targets.iter().filter_map(delivery::alert_problem));
     problems.extend(certificates::reload_problems(&workers));

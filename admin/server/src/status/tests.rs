@@ -55,6 +55,7 @@ fn each_om_group_has_its_own_clock() {
 pub(crate) fn overview(keys: u64, delete_grace_ms: Option<u64>) -> OmOverview {
     OmOverview {
         lifecycle_pass_ms: None,
+        abandoned_uploads: Default::default(),
         volumes: 1,
         buckets: 1,
         keys,

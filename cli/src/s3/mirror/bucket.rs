@@ -32,7 +32,7 @@ use super::settings::{BucketSettings, expiring_prefixes};
 use super::source::{MirrorSource, SourceFacts, ferrozone_created, versioning};
 use crate::address::S3Address;
 use crate::s3::sort::{KEY_SEARCH_MAX, sorted};
-use crate::s3::steps::{is_fatal, run_concurrently};
+use crate::s3::steps::{UNCONDITIONAL, is_fatal, run_concurrently};
 use crate::show::count;
 use mirror::bandwidth::Transfer;
 use mirror::copy::{CopyProvenance, VersionCopier, is_digest_mismatch};
@@ -41,7 +41,7 @@ use mirror::lock::{COMPLIANCE, VersionLock};
 use mirror::origin::{SourceBucket, TargetVersion, plan_mirror};
 use mirror::plan::Step;
 use mirror::remote::RemoteBucket;
-use mirror::source::{NeedsCustomerKey, Source, Unreadable};
+use mirror::source::{Archived, NeedsCustomerKey, Source, Unreadable};
 
 /// Maximum number of times that a key is looked at again because a copy failed.
 const RETRIES_MAX: u32 = 3;
@@ -176,7 +176,8 @@ impl MirrorRun<'_> {
         let is_absent = present.is_none() && args.dry_run;
         let is_to_ferrozone = is_absent || ferrozone_created(target).await.is_some();
         // The same class can mean more redundancy on another server, as on MinIO.
-        let copies_classes = is_ferrozone && is_to_ferrozone && args.wants(Property::StorageClass);
+        let is_comparable = args.is_drop_in || (is_ferrozone && is_to_ferrozone);
+        let copies_classes = is_comparable && args.wants(Property::StorageClass);
         let origin = &origin;
         // No client can write before the drop-in mode's import has ended.
         let keeps_record = is_to_ferrozone && !args.is_drop_in;
@@ -204,6 +205,7 @@ impl MirrorRun<'_> {
                 locks_for_good,
                 copies_times: &copies_times,
                 is_to_ferrozone,
+                has_large_puts: args.is_drop_in,
                 copies_classes,
                 provenance: CopyProvenance::Mirrored(origin),
                 abandoned: &cleanup.uploads,
@@ -251,6 +253,9 @@ impl MirrorRun<'_> {
             report.note_once("the settings of a bucket are not copied with a folder".to_owned())?;
         }
         mirror.save_record(true).await?;
+        if target.client.lacks_conditions() {
+            report.note_once(UNCONDITIONAL.to_owned())?;
+        }
         report.totals.borrow_mut().buckets += 1;
         report.differs(from, to, &differences)
     }
@@ -445,7 +450,7 @@ impl BucketMirror<'_> {
     }
 
     /// Copies the versions of a key that the target lacks, and returns their number. If one is
-    /// [`Unreadable`], the others are copied before that error is returned.
+    /// [`Unreadable`] or [`Archived`], the others are copied before that error is returned.
     pub(super) async fn copy_missing(
         &self,
         source: &KeyHistory,
@@ -464,7 +469,7 @@ impl BucketMirror<'_> {
             let missing = self.missing(&source.versions, &plan.steps);
             match self.add(&missing, &to, current, &mut copied).await {
                 Ok(()) => break,
-                Err(error) if error.is::<Unreadable>() => {
+                Err(error) if error.is::<Unreadable>() || error.is::<Archived>() => {
                     skipped = Some(error);
                     break;
                 }
@@ -473,7 +478,9 @@ impl BucketMirror<'_> {
                     let full = io::Error::new(io::ErrorKind::StorageFull, format!("{error:#}"));
                     return Err(full.into());
                 }
-                Err(error) if attempt < RETRIES_MAX && may_have_changed(&error) => {
+                Err(error)
+                    if attempt < RETRIES_MAX && may_have_changed(&error) && !is_fatal(&error) =>
+                {
                     present = self.versions_of(&to).await?
                 }
                 Err(error) => return Err(error),
@@ -528,6 +535,7 @@ impl BucketMirror<'_> {
 
         let is_skipped = |error: &anyhow::Error| {
             error.is::<Unreadable>()
+                || error.is::<Archived>()
                 || (self.args.is_final && !may_have_changed(error) && !is_fatal(error))
         };
         let mut skipped = None;
@@ -776,7 +784,7 @@ mod tests {
                 code: "ServiceUnavailable".to_owned(),
                 message: message.to_owned(),
                 reason: reason.to_owned(),
-                request_id: String::new(),
+                ..S3Error::default()
             }));
             is_target_full(&anyhow::Error::new(response).context("copy"))
         };

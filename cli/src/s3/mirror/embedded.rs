@@ -11,7 +11,8 @@ use s3_client::S3Client;
 use super::bucket::MirrorRun;
 use super::cleanup::Cleanup;
 use super::directories::MinioDirectories;
-use super::options::{MirrorOptions, MirrorTarget};
+use super::minio::report_lost_restrictions;
+use super::options::{MirrorOptions, MirrorTarget, Property};
 use super::report::{MirrorOutcome, MirrorReport, ReportFormat};
 use super::run::{import_users, whole_buckets};
 use super::source::MirrorSource;
@@ -26,6 +27,8 @@ pub(crate) struct ImportTarget {
     pub(crate) admin: admin_api::Client,
     /// The region of new buckets.
     pub(crate) region: String,
+    /// Whether some storage class has no redundancy here. On MinIO every class has some.
+    pub(crate) has_single_replica_classes: bool,
 }
 
 /// Imports all buckets and then the users, or continues an import that was interrupted.
@@ -51,9 +54,11 @@ pub(crate) async fn import_minio(
     let options = &MirrorOptions {
         is_drop_in: true,
         is_final: accepted.is_some(),
+        ignore: Vec::from_iter(target.has_single_replica_classes.then_some(Property::StorageClass)),
         ..MirrorOptions::default()
     };
     let report = &MirrorReport::new(false, ReportFormat::Log, ProgressBar::hidden());
+    report_lost_restrictions(directories, report).await?;
     let export = directories.iam().await;
     if let Err(error) = &export {
         report.left("all users, groups and policies", error)?;

@@ -34,6 +34,7 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
@@ -57,6 +58,9 @@ use super::transfer::TransferOptions;
 use crate::address::S3Address;
 use crate::connection::{ConnectionArgs, is_same_port};
 use crate::output::usage;
+
+/// How long a request is repeated while its server throttles. A migration runs unattended.
+const PATIENCE: Duration = Duration::from_mins(15);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -154,7 +158,8 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
     let source = source.or(server.as_ref().map(MirrorSource::Server));
 
     // Only the import of users cannot do without the admin API.
-    let (s3, region) = (args.server.s3_client()?, args.server.server()?.region());
+    let (s3, region) =
+        (args.server.s3_client()?.with_patience(PATIENCE), args.server.server()?.region());
     let admin = match args.server.admin_client() {
         Err(error) if export.is_some() => return Err(error),
         admin => admin,

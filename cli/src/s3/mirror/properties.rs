@@ -172,6 +172,7 @@ fn has_metadata(source: &HeaderMap, copy: &HeaderMap) -> bool {
 /// encoded words.
 fn decoded(headers: &HeaderMap, name: &http::HeaderName) -> impl Iterator<Item = String> {
     headers.get_all(name).into_iter().map(|value| {
-        gateway::decode_encoded_words(&String::from_utf8_lossy(value.as_bytes())).into_owned()
+        let bytes = wire::text::unescape_header(value.as_bytes());
+        gateway::decode_encoded_words(&String::from_utf8_lossy(&bytes)).into_owned()
     })
 }

@@ -17,7 +17,7 @@ use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context, bail, ensure};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use mirror::listing::{Histories, HistoryPairs, KeyHistory, id_of, time_of};
 use mirror::origin::{SOURCE_ID, SourceBucket, TargetVersion};
 use mirror::source::Source;
@@ -137,7 +137,7 @@ async fn headers_of(
 ) -> anyhow::Result<Option<HeaderMap>> {
     match target.head_version(bucket, entry).await {
         Ok(head) => Ok(Some(head.headers)),
-        Err(error) if error.s3().is_some_and(|it| it.status == StatusCode::BAD_REQUEST) => Ok(None),
+        Err(error) if error.needs_customer_key() => Ok(None),
         Err(error) => Err(error).context("read back its headers"),
     }
 }

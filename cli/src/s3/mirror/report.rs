@@ -135,6 +135,17 @@ impl MirrorReport {
         self.add(Difference { bucket: None, source, target: None, reason })
     }
 
+    /// Reports a right that the target does not give. That loses neither data nor a restriction, so
+    /// it does not keep the drop-in mode from starting.
+    pub(super) fn dropped(&self, what: &str, reason: impl Display) -> anyhow::Result<()> {
+        if self.format != ReportFormat::Log {
+            return self.left(what, reason);
+        }
+        let right = printable(&format!("{what}: {reason:#}"));
+        tracing::warn!(%right, "a right was not imported from MinIO");
+        Ok(())
+    }
+
     fn add(&self, difference: Difference) -> anyhow::Result<()> {
         let line = format!("DIFFERENT {difference}");
         if self.format == ReportFormat::Log {

@@ -9,7 +9,7 @@
 //! * The default retention and encryption, the lifecycle rules and the policy wait until the copies
 //!   are complete.
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use auth::Policy;
 use s3_client::{Element, SettingChange};
 
@@ -46,6 +46,8 @@ const OBJECT_LOCK: &str = "object-lock";
 const BLOCK: &str = "publicAccessBlock";
 const ENCRYPTION: &str = "encryption";
 const LIFECYCLE: &str = "lifecycle";
+const NOTIFICATION: &str = "notification";
+const OWNERSHIP: &str = "ownershipControls";
 const POLICY: &str = "policy";
 
 /// All settings, in the order in which they are written. The policy comes last, because it can
@@ -53,14 +55,14 @@ const POLICY: &str = "policy";
 const SETTINGS: [BucketSetting; 12] = [
     setting(OBJECT_LOCK, "object lock configuration", Handling::Copied),
     setting(ENCRYPTION, "default encryption", Handling::Copied),
-    setting("ownershipControls", "ownership controls", Handling::Copied),
+    setting(OWNERSHIP, "ownership controls", Handling::Copied),
     setting(BLOCK, "public access block", Handling::Copied),
     setting("tagging", "tags", Handling::Mirrored),
     setting("cors", "CORS rules", Handling::Mirrored),
     setting("website", "website configuration", Handling::Mirrored),
     setting(LIFECYCLE, "lifecycle rules", Handling::Mirrored),
     setting("logging", "logging configuration", Handling::Compared),
-    setting("notification", "notification configuration", Handling::Compared),
+    setting(NOTIFICATION, "notification configuration", Handling::Compared),
     setting("replication", "replication configuration", Handling::Compared),
     setting(POLICY, "policy", Handling::Mirrored),
 ];
@@ -93,6 +95,11 @@ impl SettingDocument {
 fn is_unknown_principal(error: &anyhow::Error) -> bool {
     let refusal = error.downcast_ref::<s3_client::Error>().and_then(s3_client::Error::s3);
     refusal.is_some_and(|it| it.code == "MalformedPolicy" && it.message.contains("principal"))
+}
+
+fn is_not_implemented(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref::<s3_client::Error>().and_then(s3_client::Error::s3);
+    refusal.is_some_and(|it| it.code == "NotImplemented")
 }
 
 /// Returns an XML document as Ferrozone would store it, or why it would refuse it.
@@ -204,7 +211,10 @@ impl BucketMirror<'_> {
 
     async fn update_setting(&self, setting: &BucketSetting) -> anyhow::Result<()> {
         let BucketSetting { name, shown, handling } = *setting;
-        if name == "cors" && self.is_from_minio {
+        // The drop-in mode has MinIO's CORS setting, and its targets for events.
+        let handling =
+            if self.args.is_drop_in && name == NOTIFICATION { Handling::Copied } else { handling };
+        if name == "cors" && self.is_from_minio && !self.args.is_drop_in {
             let note = "MinIO's CORS setting is for the whole server, and is not copied. Buckets \
                         that browsers use need `ferrozone bucket cors`";
             self.report.note_once(note.to_owned())?;
@@ -218,7 +228,11 @@ impl BucketMirror<'_> {
             (wanted, narrowed) = minio::bucket_policy(policy, self.source.name)?;
         }
 
-        // MinIO's buckets cannot have these two, so the user has to set them in the target.
+        if let Some(rules) = wanted.as_deref().filter(|_| name == LIFECYCLE && self.is_from_minio) {
+            wanted = self.without_tiers(rules)?;
+        }
+
+        // Most of MinIO's buckets cannot have these two, so the user has to set them in the target.
         let is_own = self.is_from_minio && matches!(name, "cors" | "website");
         if wanted.is_none() && (handling != Handling::Mirrored || is_own) {
             return Ok(());
@@ -274,15 +288,44 @@ impl BucketMirror<'_> {
                     self.report.note_once(format!("the policy of {} {what}", self.to))?;
                 }
             }
-            written.context("it was not copied")?;
+            if written.as_ref().is_err_and(is_not_implemented) && self.is_only_guard(name).await? {
+                return self
+                    .report
+                    .note_once(format!("the target cannot have the {shown} of buckets"));
+            }
+            written.context(match name {
+                NOTIFICATION => {
+                    "it was not copied. Define its targets with MINIO_NOTIFY_* variables"
+                }
+                _ => "it was not copied",
+            })?;
             self.report.updated(format!("the {shown} of {}", self.to))?;
             self.note_written(name).await?;
         } else {
             self.record.note_setting(name, found.as_deref());
         }
 
-        ensure!(narrowed.is_empty(), "it allows less than in MinIO: {}", narrowed.join(", "));
+        if !narrowed.is_empty() {
+            let reason = format!("it allows less than in MinIO: {}", narrowed.join(", "));
+            ensure!(self.args.is_drop_in, reason);
+            self.report.dropped(&format!("the policy of {}", self.to), reason)?;
+        }
         Ok(())
+    }
+
+    /// Returns whether a setting only guards against later changes. Every new bucket has these two.
+    async fn is_only_guard(&self, name: &str) -> anyhow::Result<bool> {
+        Ok(name == OWNERSHIP || (name == BLOCK && self.source.setting(POLICY).await?.is_none()))
+    }
+
+    /// Returns MinIO's lifecycle rules as they can apply here.
+    fn without_tiers(&self, rules: &str) -> anyhow::Result<Option<String>> {
+        let imported = gateway::import_minio_lifecycle(rules);
+        let imported = imported.map_err(|error| anyhow!(error)).context("it was not copied")?;
+        if imported.had_transitions {
+            self.report.note_once(format!("the objects of {} will not move to a tier", self.to))?;
+        }
+        Ok(imported.document)
     }
 
     /// Records a setting as the target has stored it.
@@ -382,7 +425,10 @@ impl BucketMirror<'_> {
     async fn check_minio_versioning(&self) -> anyhow::Result<()> {
         let root = self.source.xml(None, "versioning").await?;
         if root.children.iter().any(|child| child.name.starts_with("Exclude")) {
-            bail!("the source excludes some objects from it, and the target keeps versions of all");
+            let reason =
+                "the source excludes some objects from it, and the target keeps versions of all";
+            ensure!(self.args.is_drop_in, reason);
+            self.report.note_once(format!("the versioning of {}: {reason}", self.to))?;
         }
         Ok(())
     }

@@ -9,12 +9,13 @@ use http::StatusCode;
 use mirror::origin::SourceBucket;
 use mirror::remote::RemoteBucket;
 use mirror::source::Source;
-use s3_client::{Credentials, Element, Error, ListRequest, S3Client, Versioning};
+use s3_client::{Config, Credentials, Element, Error, ListRequest, S3Client, Versioning};
 use wire::om::{BUCKET_CREATED_HEADER, Secret};
 
+use super::PATIENCE;
 use super::directories::MinioDirectories;
 use crate::address::S3Address;
-use crate::connection::foreign_s3_client;
+use crate::connection::foreign_s3_config;
 use crate::connection::profile::Profile;
 use crate::connection::variables::secret_variable;
 use crate::connection::variables::variable;
@@ -33,15 +34,14 @@ pub(super) struct SourceServer {
     /// The access key with which `client` signs.
     pub(super) access_key: String,
     anonymous: S3Client,
-    region: Option<String>,
-    ca: Option<PathBuf>,
+    /// Without credentials.
+    config: Config,
 }
 
 impl SourceServer {
     /// Returns a client of this server that signs with other credentials.
-    pub(super) fn client_of(&self, credentials: Credentials) -> anyhow::Result<S3Client> {
-        let url = self.client.endpoint().to_string();
-        foreign_s3_client(&url, Some(credentials), self.region.clone(), self.ca.clone())
+    pub(super) fn client_of(&self, credentials: Credentials) -> S3Client {
+        S3Client::new(Config { credentials: Some(credentials), ..self.config.clone() })
     }
 }
 
@@ -143,8 +143,8 @@ impl SourceArgs {
     }
 
     pub(super) fn server(&self) -> anyhow::Result<SourceServer> {
-        let Profile { endpoint, region, ca, access_key, secret_key, session_token, .. } =
-            self.profile()?;
+        let profile = self.profile()?;
+        let Profile { endpoint, region, ca, access_key, secret_key, session_token, .. } = profile;
         let amazon =
             || format!("https://s3.{}.amazonaws.com", region.as_deref().unwrap_or("us-east-1"));
         let url = match self.source_endpoint.clone().or(endpoint) {
@@ -157,9 +157,13 @@ impl SourceArgs {
         if let Some(token) = session_token {
             credentials = credentials.with_session_token(token.0);
         }
-        let client = foreign_s3_client(&url, Some(credentials), region.clone(), ca.clone())?;
-        let anonymous = foreign_s3_client(&url, None, None, ca.clone())?;
-        Ok(SourceServer { client, access_key, anonymous, region, ca })
+        let config = Config {
+            is_virtual_hosted: profile.is_virtual_hosted,
+            patience: PATIENCE,
+            ..foreign_s3_config(&url, region, ca.as_deref())?
+        };
+        let client = S3Client::new(Config { credentials: Some(credentials), ..config.clone() });
+        Ok(SourceServer { client, access_key, anonymous: S3Client::new(config.clone()), config })
     }
 }
 
@@ -170,6 +174,7 @@ fn of_environment() -> Option<Profile> {
         endpoint: None,
         admin: None,
         region: variable("SOURCE_REGION"),
+        is_virtual_hosted: false,
         ca: None,
         access_key: secret_variable("SOURCE_ACCESS_KEY_ID")?,
         secret_key: Secret(secret_variable("SOURCE_SECRET_ACCESS_KEY")?),

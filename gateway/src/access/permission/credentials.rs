@@ -32,9 +32,7 @@ pub(super) async fn authenticate_again(context: &RequestContext) -> Result<(), S
         Some(policy) => SignedContent::Policy(policy),
         None => SignedContent::Head(&context.parts, &context.target),
     };
-    match authenticate(&context.gateway, context.connection.sender, signed, context.received_ms)
-        .await?
-    {
+    match authenticate(&context.gateway, &context.connection, signed, context.received_ms).await? {
         Caller::User(now) if now.identity.user_id == user.identity.user_id => {
             *user.signer.lock() = now.signer.into_inner();
             Ok(())

@@ -14,7 +14,7 @@ use wire::om::LIFECYCLE;
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_to_end};
 use crate::bucket::config::{self, conditions};
-use crate::protocol::bucket_config::lifecycle::{self, ELEMENTS_MAX};
+use crate::protocol::bucket_config::lifecycle::{self, ELEMENTS_MAX, RuleSyntax};
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult, Response, set};
 use crate::protocol::xml::{self, XML_BYTES_MAX, XmlWriter};
@@ -46,7 +46,7 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: BodySource) -> Handler
 }
 
 pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> HandlerResult {
-    context.bucket().await?;
+    let has_lock = context.bucket().await?.info.settings.lock.is_some();
     let minimum_size_varies = match context.header(MINIMUM_SIZE.as_str()) {
         None | Some(ALL_128K) => false,
         Some(VARIES) => true,
@@ -59,7 +59,14 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: BodySource) -> Hand
     let body = read_to_end(context, body, XML_BYTES_MAX).await?;
     let root = xml::read(&body, "LifecycleConfiguration", ELEMENTS_MAX)?;
     let new_id = || hex::encode(wire::random::array::<16>());
-    let lifecycle = Lifecycle { minimum_size_varies, ..lifecycle::read(&root, new_id)? };
+    let is_minio = context.gateway.config.minio.is_some();
+    let syntax = if is_minio { RuleSyntax::Minio } else { RuleSyntax::Aws };
+    let lifecycle = Lifecycle { minimum_size_varies, ..lifecycle::read(root, syntax, new_id)? };
+    if has_lock && lifecycle.expires_keys() {
+        return Err(S3Error::invalid_request(
+            "ExpiredObjectAllVersions and DelMarkerExpiration cannot be used with object lock.",
+        ));
+    }
 
     let document = ByteBuf::from(lifecycle.encode());
     if document.len() > BUCKET_DOCUMENT_BYTES_MAX {

@@ -49,7 +49,11 @@ fn normalize(root: &str, text: &[u8]) -> Result<Vec<u8>, S3Error> {
             let count = Cell::new(0);
             let new_id = || format!("rule-{}", count.replace(count.get() + 1) + 1);
             let mut writer = XmlWriter::new();
-            let rules = lifecycle::read(&read(lifecycle::ELEMENTS_MAX)?, new_id)?;
+            let rules = lifecycle::read(
+                read(lifecycle::ELEMENTS_MAX)?,
+                lifecycle::RuleSyntax::Aws,
+                new_id,
+            )?;
             lifecycle::write(&rules, &mut writer);
             writer
         }

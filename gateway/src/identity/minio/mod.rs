@@ -36,7 +36,7 @@ use wire::om::{
 };
 
 use super::call::parse_apart;
-use super::form::{checked_name, invalid};
+use super::form::{NAME_BYTES_MAX, invalid};
 use crate::access::request::RequestContext;
 use crate::body::request_body::{BodySource, read_to_end};
 use crate::config::MinioMode;
@@ -153,6 +153,14 @@ fn no_such(kind: EntityKind) -> S3Error {
         }
         _ => S3Error::not_found("XMinioAdminNoSuchUser", "The specified user does not exist."),
     }
+}
+
+/// Rejects a name that is not safe to repeat in messages and logs. OM checks those of new entities.
+fn checked_name<'a>(parameter: &str, name: &'a str) -> Result<&'a str, S3Error> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        return Err(invalid(format!("{parameter} must consist of printable characters.")));
+    }
+    Ok(name)
 }
 
 fn done() -> Response {

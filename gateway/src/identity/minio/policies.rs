@@ -7,16 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use wire::om::{Edit, Entity, EntityKind, EntitySelection, IAM_POLICY_BYTES_MAX, PolicyRef};
+use wire::om::{Edit, Entity, EntityKind, EntitySelection, PolicyRef};
 
-use super::{RootCall, done, json_response, no_such};
+use super::{RootCall, checked_name, done, json_response, no_such};
 use crate::body::request_body::{BodySource, read_to_end};
-use crate::identity::form::{checked_name, invalid};
+use crate::identity::form::invalid;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{HandlerResult, iso_date};
 
 /// The beginning of the names under which built-in policies and their replacements are stored.
 const PREFIX: &str = "minio-";
+/// Maximum size of a new policy in bytes, as on MinIO.
+const POLICY_BYTES_MAX: usize = 20 << 10;
 
 /// One of MinIO's built-in policies.
 struct CannedPolicy {
@@ -155,7 +157,7 @@ impl RootCall<'_> {
     /// Creates a managed policy, or replaces its document.
     pub(super) async fn create_policy(&self, body: BodySource) -> HandlerResult {
         let name = stored_name(self.name("name")?)?;
-        let body = read_to_end(self.context, body, IAM_POLICY_BYTES_MAX).await?;
+        let body = read_to_end(self.context, body, POLICY_BYTES_MAX).await?;
         let text = std::str::from_utf8(&body).map_err(|_| invalid("The policy is not UTF-8."))?;
         self.find(EntityKind::Policy, &name).await?;
 

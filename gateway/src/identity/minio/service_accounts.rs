@@ -13,11 +13,11 @@ use wire::om::{
     KeySecret, PolicyDialect, Secret, ServiceAccount, new_key_pair,
 };
 
-use super::RootCall;
 use super::users::is_enabled;
+use super::{RootCall, checked_name};
 use crate::body::request_body::BodySource;
 use crate::identity::call::parse_apart;
-use crate::identity::form::{checked_name, invalid};
+use crate::identity::form::invalid;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::{self, HandlerResult, iso_date};
 

@@ -8,14 +8,14 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use wire::om::{
-    AccessKeyInfo, Edit, Entity, EntityChange, EntityKind, EntitySelection, KeyEdit, KeySecret,
-    Secret, SignV2,
+    ATTACHMENTS_MAX, AccessKeyInfo, Edit, Entity, EntityChange, EntityKind, EntitySelection,
+    KeyEdit, KeySecret, Secret, SignV2,
 };
 
 use super::policies::attached_names;
-use super::{RootCall, done, json_response};
+use super::{RootCall, checked_name, done, json_response};
 use crate::body::request_body::BodySource;
-use crate::identity::form::{checked_name, invalid};
+use crate::identity::form::invalid;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::HandlerResult;
 
@@ -175,6 +175,12 @@ impl RootCall<'_> {
     /// Deletes a user with its keys and service accounts.
     pub(super) async fn remove_user(&self) -> HandlerResult {
         let user = self.existing(EntityKind::User, self.name("accessKey")?).await?;
+        // So many rows may not fit into one command. Without its keys, the user can do nothing.
+        if user.groups.len() + user.attached_policies.len() > 2 * ATTACHMENTS_MAX {
+            let keys = user.access_keys.iter().cloned();
+            let edits = keys.map(|access_key| Edit::Key(KeyEdit::Delete { access_key }));
+            self.change(EntityKind::User, &user.name, edits.collect()).await?;
+        }
         self.change(EntityKind::User, &user.name, vec![Edit::Purge]).await.map(|()| done())
     }
 

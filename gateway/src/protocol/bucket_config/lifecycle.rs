@@ -14,6 +14,7 @@ use wire::object::lifecycle::{
 };
 use wire::om::StorageClass;
 
+use super::minio_lifecycle;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::object::tags;
 use crate::protocol::response::{http_date, iso_date};
@@ -27,9 +28,19 @@ pub(crate) const ELEMENTS_MAX: usize = 2 * RULES_MAX * ELEMENTS_PER_ENTRY_MAX;
 const ID_MAX: usize = 255;
 /// Maximum of `NewerNoncurrentVersions`, as on AWS.
 const KEEP_MAX: u32 = 100;
+/// The same for MinIO's syntax. It has no limit, but each deletion counts the newer versions.
+const MINIO_KEEP_MAX: u32 = 1000;
 /// The characters of an id that are encoded in `x-amz-expiration`.
 const ENCODED_IN_ID: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// Whose forms of rules a document may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RuleSyntax {
+    Aws,
+    /// Those of AWS, and MinIO's further ones.
+    Minio,
+}
 
 /// Returns the only child with this name.
 fn only<'a>(
@@ -46,8 +57,9 @@ fn only<'a>(
 /// Rejects text where elements belong, and elements where text belongs. Without this, a filter that
 /// is not understood would name the whole bucket.
 fn check_shape(element: &XmlElement) -> Result<(), S3Error> {
-    const PARENTS: [&str; 9] = [
+    const PARENTS: [&str; 10] = [
         "Rule",
+        "DelMarkerExpiration",
         "Filter",
         "And",
         "Tag",
@@ -106,14 +118,21 @@ fn date(element: &XmlElement) -> Result<UnixMs, S3Error> {
 }
 
 /// Reads a `LifecycleConfiguration` element. Rules without an id get one from `new_id`.
-pub(crate) fn read(root: &XmlElement, new_id: impl Fn() -> String) -> Result<Lifecycle, S3Error> {
-    check_children(root, &["Rule"])?;
+pub(crate) fn read(
+    mut root: XmlElement,
+    syntax: RuleSyntax,
+    new_id: impl Fn() -> String,
+) -> Result<Lifecycle, S3Error> {
+    if syntax == RuleSyntax::Minio {
+        minio_lifecycle::respell(&mut root);
+    }
+    check_children(&root, &["Rule"])?;
     if !(1..=RULES_MAX).contains(&root.children.len()) || !root.text.trim().is_empty() {
         return Err(root.needs(&format!("1 to {RULES_MAX} Rule elements")));
     }
 
     let read = |(rule, number)| {
-        read_rule(rule, &new_id).map_err(|refusal| naming_rule(refusal, rule, number))
+        read_rule(rule, syntax, &new_id).map_err(|refusal| naming_rule(refusal, rule, number))
     };
     let rules: Vec<Rule> = root.children.iter().zip(1..).map(read).collect::<Result<_, _>>()?;
 
@@ -137,8 +156,13 @@ fn naming_rule(mut refusal: S3Error, rule: &XmlElement, number: usize) -> S3Erro
     refusal
 }
 
-fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3Error> {
-    const KNOWN: [&str; 9] = [
+fn read_rule(
+    rule: &XmlElement,
+    syntax: RuleSyntax,
+    new_id: &impl Fn() -> String,
+) -> Result<Rule, S3Error> {
+    const KNOWN: [&str; 10] = [
+        "DelMarkerExpiration",
         "ID",
         "Status",
         "Prefix",
@@ -150,7 +174,8 @@ fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3
         "NoncurrentVersionTransition",
     ];
 
-    check_children(rule, &KNOWN)?;
+    let is_minio = syntax == RuleSyntax::Minio;
+    check_children(rule, if is_minio { &KNOWN } else { &KNOWN[1..] })?;
     check_shape(rule)?;
 
     let id = match only(rule, "ID")? {
@@ -174,10 +199,15 @@ fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3
         _ => return Err(rule.needs("either Filter or Prefix; an empty Filter means all objects")),
     };
 
-    let expiration = only(rule, "Expiration")?.map(read_expiration).transpose()?;
-    let noncurrent = only(rule, "NoncurrentVersionExpiration")?.map(read_noncurrent).transpose()?;
-    let abort_upload_days =
-        only(rule, "AbortIncompleteMultipartUpload")?.map(read_abort).transpose()?;
+    let expiration = only(rule, "Expiration")?.map(|it| read_expiration(it, syntax)).transpose()?;
+    let noncurrent = only(rule, "NoncurrentVersionExpiration")?
+        .map(|it| read_noncurrent(it, syntax))
+        .transpose()?;
+    let deleted_key_days =
+        only(rule, "DelMarkerExpiration")?.map(|it| only_days(it, "Days")).transpose()?;
+    let abort_upload_days = only(rule, "AbortIncompleteMultipartUpload")?
+        .map(|it| only_days(it, "DaysAfterInitiation"))
+        .transpose()?;
     let (current, older) =
         (read_steps(rule, "Transition")?, read_steps(rule, "NoncurrentVersionTransition")?);
     check_steps("Transition", &current, expiration.and_then(when_expired))?;
@@ -186,6 +216,7 @@ fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3
     if expiration.is_none()
         && noncurrent.is_none()
         && abort_upload_days.is_none()
+        && deleted_key_days.is_none()
         && steps.is_empty()
     {
         return Err(S3Error::invalid_request(
@@ -197,7 +228,10 @@ fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3
         !filter.tags.is_empty() || filter.size_above.is_some() || filter.size_below.is_some();
     let needs_no_data = [
         ("AbortIncompleteMultipartUpload", abort_upload_days.is_some()),
-        ("ExpiredObjectDeleteMarker", matches!(expiration, Some(Expiration::LoneMarkers(_)))),
+        (
+            "ExpiredObjectDeleteMarker",
+            !is_minio && matches!(expiration, Some(Expiration::LoneMarkers(_))),
+        ),
     ];
     if let Some((action, _)) = needs_no_data.iter().find(|(_, is_set)| *is_set && is_about_data) {
         let what = if filter.tags.is_empty() { "Object Size" } else { "Tags" };
@@ -205,7 +239,16 @@ fn read_rule(rule: &XmlElement, new_id: &impl Fn() -> String) -> Result<Rule, S3
     }
 
     let transitions = steps.into_iter().map(ParsedTransition::known).collect::<Result<_, _>>()?;
-    Ok(Rule { id, is_enabled, filter, expiration, noncurrent, abort_upload_days, transitions })
+    Ok(Rule {
+        id,
+        is_enabled,
+        filter,
+        expiration,
+        noncurrent,
+        abort_upload_days,
+        transitions,
+        deleted_key_days,
+    })
 }
 
 fn read_filter(filter: &XmlElement) -> Result<Filter, S3Error> {
@@ -234,9 +277,16 @@ fn read_filter(filter: &XmlElement) -> Result<Filter, S3Error> {
     })
 }
 
-fn read_expiration(expiration: &XmlElement) -> Result<Expiration, S3Error> {
+fn read_expiration(expiration: &XmlElement, syntax: RuleSyntax) -> Result<Expiration, S3Error> {
     let malformed =
         || expiration.needs("one of Days, Date and ExpiredObjectDeleteMarker (true or false)");
+    if syntax == RuleSyntax::Minio
+        && expiration.children.len() == 2
+        && expiration.child_text("ExpiredObjectAllVersions").is_some_and(|it| it.trim() == "true")
+        && let Some(after) = expiration.child("Days")
+    {
+        return days(after, "Expiration").map(Expiration::AllVersions);
+    }
     let [only] = expiration.children.as_slice() else { return Err(malformed()) };
     match (only.name.as_str(), only.text.trim()) {
         ("Days", _) => days(only, "Expiration").map(Expiration::Days),
@@ -248,30 +298,35 @@ fn read_expiration(expiration: &XmlElement) -> Result<Expiration, S3Error> {
 }
 
 /// Reads when an action on versions that are not current happens.
-fn read_noncurrent(action: &XmlElement) -> Result<NoncurrentExpiration, S3Error> {
+fn read_noncurrent(
+    action: &XmlElement,
+    syntax: RuleSyntax,
+) -> Result<NoncurrentExpiration, S3Error> {
     let known = ["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"];
     let is_transition = action.name.ends_with("Transition");
     check_children(action, if is_transition { &known } else { &known[..2] })?;
-    let after = only(action, "NoncurrentDays")?.ok_or_else(|| action.needs("NoncurrentDays"))?;
-    let days = days(after, &action.name)?;
-
-    let keep = match only(action, "NewerNoncurrentVersions")? {
-        None => None,
-        Some(keep) => match number::<u32>(keep)? {
-            number @ 1..=KEEP_MAX => Some(number),
-            _ => {
-                let message = format!("'NewerNoncurrentVersions' must be between 1 and {KEEP_MAX}");
-                return Err(S3Error::invalid_argument(message, &keep.name, &keep.text));
-            }
-        },
+    let is_minio = syntax == RuleSyntax::Minio;
+    let keep = only(action, "NewerNoncurrentVersions")?;
+    let days = match only(action, "NoncurrentDays")? {
+        Some(after) => days(after, &action.name)?,
+        None if is_minio && keep.is_some() => 0,
+        None => return Err(action.needs("NoncurrentDays")),
     };
-    Ok(NoncurrentExpiration { days, keep })
+
+    let Some(keep) = keep else { return Ok(NoncurrentExpiration { days, keep: None }) };
+    let (count, max) = (number::<u32>(keep)?, if is_minio { MINIO_KEEP_MAX } else { KEEP_MAX });
+    if !(1..=max).contains(&count) {
+        let message = format!("'NewerNoncurrentVersions' must be between 1 and {max}");
+        return Err(S3Error::invalid_argument(message, &keep.name, &keep.text));
+    }
+    Ok(NoncurrentExpiration { days, keep: Some(count) })
 }
 
-fn read_abort(abort: &XmlElement) -> Result<u32, S3Error> {
-    match abort.children.as_slice() {
-        [after] if after.name == "DaysAfterInitiation" => days(after, &abort.name),
-        _ => Err(abort.needs("only DaysAfterInitiation")),
+/// Reads an action that has nothing but a number of days, in the element `name`.
+fn only_days(action: &XmlElement, name: &str) -> Result<u32, S3Error> {
+    match action.children.as_slice() {
+        [after] if after.name == name => days(after, &action.name),
+        _ => Err(action.needs(&format!("only {name}"))),
     }
 }
 
@@ -304,7 +359,7 @@ impl ParsedTransition {
         if transition.name != "Transition" {
             return Ok(Self {
                 class,
-                when: TransitionTime::Noncurrent(read_noncurrent(transition)?),
+                when: TransitionTime::Noncurrent(read_noncurrent(transition, RuleSyntax::Aws)?),
             });
         }
 
@@ -333,7 +388,7 @@ fn read_steps(rule: &XmlElement, name: &'static str) -> Result<Vec<ParsedTransit
 
 const fn when_expired(expiration: Expiration) -> Option<TransitionTime> {
     match expiration {
-        Expiration::Days(days) => Some(TransitionTime::Days(days)),
+        Expiration::Days(days) | Expiration::AllVersions(days) => Some(TransitionTime::Days(days)),
         Expiration::Date(at_ms) => Some(TransitionTime::Date(at_ms)),
         Expiration::LoneMarkers(_) => None,
     }
@@ -404,13 +459,13 @@ fn check_steps(
     }
 }
 
-/// Reads the XML of rules without a server.
+/// Reads the XML of rules without a server, in any syntax that a server may accept.
 ///
 /// # Errors
 /// The message that the server would return for the same rules.
 pub fn read_document(text: &str) -> Result<Lifecycle, String> {
     let root = xml::read(text.as_bytes(), "LifecycleConfiguration", ELEMENTS_MAX);
-    let read = root.and_then(|root| read(&root, || "rule without ID".to_owned()));
+    let read = root.and_then(|root| read(root, RuleSyntax::Minio, || "rule without ID".to_owned()));
     read.map_err(|error| format!("{}: {}", error.code, error.message))
 }
 
@@ -427,6 +482,10 @@ pub(crate) fn write(lifecycle: &Lifecycle, xml: &mut XmlWriter) {
             xml.open("Expiration");
             match expiration {
                 Expiration::Days(days) => xml.number("Days", days.into()),
+                Expiration::AllVersions(days) => {
+                    xml.number("Days", days.into());
+                    xml.boolean("ExpiredObjectAllVersions", true);
+                }
                 Expiration::Date(at_ms) => xml.text("Date", &iso_date(at_ms)),
                 Expiration::LoneMarkers(is_removed) => {
                     xml.boolean("ExpiredObjectDeleteMarker", is_removed)
@@ -437,8 +496,19 @@ pub(crate) fn write(lifecycle: &Lifecycle, xml: &mut XmlWriter) {
 
         if let Some(noncurrent) = rule.noncurrent {
             xml.open("NoncurrentVersionExpiration");
-            write_noncurrent(noncurrent, xml);
+            match noncurrent {
+                NoncurrentExpiration { days: 0, keep: Some(keep) } => {
+                    xml.number("NewerNoncurrentVersions", keep.into())
+                }
+                _ => write_noncurrent(noncurrent, xml),
+            }
             xml.close("NoncurrentVersionExpiration");
+        }
+
+        if let Some(days) = rule.deleted_key_days {
+            xml.open("DelMarkerExpiration");
+            xml.number("Days", days.into());
+            xml.close("DelMarkerExpiration");
         }
 
         for Transition { class, when } in &rule.transitions {
@@ -511,7 +581,7 @@ mod tests {
     fn parsed(rules: &str) -> Result<Lifecycle, S3Error> {
         let body = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
         let root = xml::read(body.as_bytes(), "LifecycleConfiguration", 100_000).unwrap();
-        read(&root, || "new".to_owned())
+        read(root, RuleSyntax::Aws, || "new".to_owned())
     }
 
     const ENABLED: &str = "<Status>Enabled</Status>";

@@ -7,6 +7,7 @@
 pub(crate) mod cors;
 pub(crate) mod lifecycle;
 pub(crate) mod logging;
+pub(crate) mod minio_lifecycle;
 pub(crate) mod notification;
 pub(crate) mod replication;
 pub(crate) mod website;

@@ -17,6 +17,7 @@ use wire::om::{
     COPY_HEADER, KeyAttributes, MIRROR_METADATA, REPLICA_METADATA, StorageClass,
     is_provenance_metadata,
 };
+use wire::text::unescape_header;
 
 use crate::protocol::error::S3Error;
 use crate::protocol::object::{encoded_word, encryption, lock};
@@ -161,7 +162,8 @@ pub(crate) fn attributes(
 
 /// Returns where a website sends the visitors of a new key.
 pub(crate) fn redirect(headers: &HeaderMap) -> Result<Option<Vec<u8>>, S3Error> {
-    let location = headers.get(WEBSITE_REDIRECT).map(|value| value.as_bytes().trim_ascii());
+    let location =
+        headers.get(WEBSITE_REDIRECT).map(|it| unescape_header(it.as_bytes().trim_ascii()));
     let Some(location) = location.filter(|location| !location.is_empty()) else { return Ok(None) };
     if ["/", "http://", "https://"].iter().any(|begin| location.starts_with(begin.as_bytes())) {
         return Ok(Some(location.to_vec()));
@@ -180,7 +182,7 @@ fn joined(headers: &HeaderMap, name: &HeaderName) -> String {
 
 /// Returns a header's value in the form in which it is stored.
 fn kept(value: &HeaderValue) -> String {
-    text_of_bytes(value.as_bytes())
+    text_of_bytes(&unescape_header(value.as_bytes()))
 }
 
 /// Returns a stored system header, byte for byte as it was sent. Returns None if the text is not a

@@ -20,7 +20,7 @@ use wire::om::{
     WriteCondition, account_id,
 };
 
-use super::claim::{claim_of_session, is_claim, is_same_claim};
+use super::claim::{canonical, claim_of_session, is_claim, is_same_claim};
 use super::context::PolicyContext;
 use super::value::ConditionValue;
 use super::work::WorkBudget;
@@ -356,7 +356,7 @@ impl ConditionKey {
             known if OF_CALLS.contains(&known) => {
                 everywhere(RequestAttribute::OfCall(name.to_owned()))
             }
-            claim if is_claim(claim) => everywhere(RequestAttribute::Claim(name.to_owned())),
+            claim if is_claim(claim) => everywhere(RequestAttribute::Claim(canonical(name))),
             _ => {
                 let (family, _) = lower.split_once('/')?;
                 let tag = name[family.len() + 1..].to_owned();
@@ -417,9 +417,10 @@ impl ConditionKey {
         work.is_exceeded() || (!is_kept && left_out.any(|(known, _)| is_meant(known)))
     }
 
-    /// Returns whether it is a claim of a provider's token.
-    pub(super) fn is_claim(&self) -> bool {
-        matches!(self.attribute, RequestAttribute::Claim(_))
+    /// Returns `PROVIDER:CLAIM` if it is a claim of a provider's token.
+    pub(super) fn claim(&self) -> Option<&str> {
+        let RequestAttribute::Claim(name) = &self.attribute else { return None };
+        Some(name)
     }
 
     /// Returns whether its value is the key of an object, or the beginning of one.

@@ -19,7 +19,7 @@ mod error;
 mod json;
 mod key;
 pub(crate) mod minio;
-mod parse;
+pub(crate) mod parse;
 mod pattern;
 mod shared_issuer;
 mod statement;
@@ -104,11 +104,12 @@ impl Policy {
     }
 
     /// Like [`Self::parse_trust`], for a policy that is about to be stored. Also rejects one that
-    /// trusts other customers of a shared issuer. As on AWS, stored policies are not evaluated
-    /// again.
+    /// trusts other customers of a shared issuer, or tests the claims of the wrong provider. As on
+    /// AWS, stored policies are not evaluated again.
     pub fn parse_new_trust(document: &str) -> Result<Self, PolicyError> {
         let policy = Self::parse_trust(document)?;
         policy.statements.iter().try_for_each(shared_issuer::check)?;
+        claim::check_providers(&policy.statements)?;
         Ok(policy)
     }
 
@@ -238,9 +239,14 @@ impl Policy {
             return (0, PolicyMatch::TooCostly);
         }
 
-        let work = WorkBudget::default();
+        let mut work = WorkBudget::default();
         let mut found = (0, PolicyMatch::Nothing);
         for (position, policy) in policies.iter().enumerate() {
+            // A user from MinIO can have many more policies, so each has a limit of its own.
+            if policy.minio.is_some() && !work.is_exceeded() {
+                let done = std::mem::take(&mut work);
+                batch.iter_mut().for_each(|batch| batch.add(&done));
+            }
             match policy.find_within(position, effect, context, &work, batch.as_deref_mut()) {
                 PolicyMatch::Nothing => {}
                 PolicyMatch::Unknown => found.1 = PolicyMatch::Unknown,

@@ -41,6 +41,8 @@ use crate::request::query::ServiceCall;
 
 /// Maximum size of a policy in bytes, as on AWS.
 const POLICY_BYTES_MAX: usize = 20 * 1024;
+/// Maximum size in bytes of a user's policy in any dialect. Whoever stores one may allow less.
+pub(crate) const IDENTITY_POLICY_BYTES_MAX: usize = 64 << 10;
 /// Maximum [`Pattern::passes`] of all patterns of a policy together. It bounds the time of a
 /// decision.
 const PASSES_MAX: usize = 256;
@@ -87,7 +89,8 @@ pub(super) enum PolicyKind<'a> {
 
 /// Parses the document of a policy.
 pub(super) fn parse(document: &[u8], kind: PolicyKind<'_>) -> Result<Vec<Statement>, PolicyError> {
-    if document.len() > POLICY_BYTES_MAX {
+    let is_identity = matches!(kind, PolicyKind::Identity);
+    if document.len() > if is_identity { IDENTITY_POLICY_BYTES_MAX } else { POLICY_BYTES_MAX } {
         return Err(PolicyError::new(
             "Normalized policy document exceeds the maximum allowed size",
         ));
@@ -482,7 +485,7 @@ fn parse_principals(
                 "Federated" if policy == PolicyKind::Trust => EntityKind::Provider
                     .split_arn(name)
                     .filter(|(account, _)| is_account_id(account))
-                    .map(|_| NamedPrincipal::Provider(name.to_owned())),
+                    .map(|_| NamedPrincipal::Provider(name.trim_end_matches('/').to_owned())),
                 "CanonicalUser" => user(name).map(NamedPrincipal::Account),
                 "Service" => Some(NamedPrincipal::Service(name.to_owned())),
                 _ => None,

@@ -188,7 +188,7 @@ impl Pattern {
     pub(super) fn has_unsafe_claim(&self, context: &PolicyContext<'_>) -> bool {
         let PatternForm::Template(parts) = &self.form else { return false };
         parts.iter().any(|part| match part {
-            PatternToken::Variable { key, default } if key.is_claim() => {
+            PatternToken::Variable { key, default } if key.claim().is_some() => {
                 match key.values(context) {
                     KeyValues::One(value) => value.text().is_empty() || value.text().contains('/'),
                     KeyValues::Missing => default.is_none(),

@@ -48,7 +48,7 @@ pub(super) fn check(statement: &Statement) -> Result<(), PolicyError> {
     let trusted = statement.principals.list.iter().filter(|_| statement.effect == Effect::Allow);
     let shared = trusted.filter_map(|principal| {
         let NamedPrincipal::Provider(arn) = principal else { return None };
-        let name = EntityKind::Provider.split_arn(arn)?.1.trim_end_matches('/');
+        let name = EntityKind::Provider.split_arn(arn)?.1;
         SHARED_ISSUERS.iter().find(|(issuer, ..)| issuer.eq_ignore_ascii_case(name))
     });
 

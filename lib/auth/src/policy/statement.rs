@@ -237,8 +237,8 @@ impl NamedPrincipal {
     fn includes(&self, context: &PolicyContext<'_>, is_direct: bool, is_denial: bool) -> bool {
         let requester = context.question.requester;
         match (self, requester.user()) {
-            // A trust policy for everybody is not one for every token of a provider.
-            (Self::Everybody, user) => context.call.is_none() || user.is_some(),
+            // A trust policy for everybody does not admit every token of a provider.
+            (Self::Everybody, user) => context.call.is_none() || user.is_some() || is_denial,
             (Self::Account(id), Some(user)) => {
                 user.is_of_account(id) && !(is_direct && user.iam().is_some())
             }

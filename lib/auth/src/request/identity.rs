@@ -21,6 +21,13 @@ pub struct UserIdentity {
 }
 
 impl UserIdentity {
+    /// Returns whether it acts for the root of the account with this canonical id, even if limited.
+    pub fn is_root_of(&self, account: &str) -> bool {
+        use wire::om::PrincipalKind::{LimitedRoot, Root};
+        self.user_id == account
+            && self.principal.as_ref().is_none_or(|it| matches!(it.kind, Root | LimitedRoot))
+    }
+
     /// Returns the identity of a principal of `account`.
     pub fn new(access_key: &str, account: UserInfo, principal: Option<Principal>) -> Self {
         Self {

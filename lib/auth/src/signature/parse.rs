@@ -83,7 +83,9 @@ pub fn parse(
         }
         (None, true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (Some(value), false, false) => {
-            let value = value.to_str().map_err(|_| AuthError::UnsupportedAuthorization)?;
+            // The name of a user from MinIO is its access key, and need not be ASCII.
+            let value = str::from_utf8(value.as_bytes());
+            let value = value.map_err(|_| AuthError::UnsupportedAuthorization)?;
             authorization_header(parts, value.trim_ascii(), now_ms, settings)
         }
         (None, true, false) => {

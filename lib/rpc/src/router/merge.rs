@@ -50,6 +50,7 @@ impl Merge for OmOverview {
         self.uploads += other.uploads;
         self.upload_bytes += other.upload_bytes;
         self.snapshot_bytes += other.snapshot_bytes;
+        self.abandoned_uploads.add(other.abandoned_uploads);
         self.work_backlog += other.work_backlog;
         self.lifecycle_pass_ms = self.lifecycle_pass_ms.max(other.lifecycle_pass_ms);
 

@@ -14,6 +14,8 @@ pub const BACKUP_WORKER: &str = "backup";
 pub const ACCESS_LOG_WORKER: &str = "access-log";
 /// The name of the worker that sends alerts.
 pub const ALERT_WORKER: &str = "alerts";
+/// The name of the worker that renews the token for Vault.
+pub const VAULT_TOKEN_WORKER: &str = "vault-token";
 /// The name of the worker that scrubs OM's state file.
 pub const OM_STATE_WORKER: &str = "om-state";
 /// The name of the worker that scrubs SCM's state file.

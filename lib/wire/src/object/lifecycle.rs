@@ -45,10 +45,13 @@ pub struct Rule {
     pub noncurrent: Option<NoncurrentExpiration>,
     /// After how many days an unfinished upload is aborted.
     pub abort_upload_days: Option<u32>,
-    /// When versions get another storage class. Not encoded if empty, as in earlier versions of the
-    /// program.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// When versions get another storage class.
+    #[serde(default)]
     pub transitions: Vec<Transition>,
+    /// MinIO's `DelMarkerExpiration`: after how many days a key whose newest version is a delete
+    /// marker loses all its versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted_key_days: Option<u32>,
 }
 
 /// How the owner wrote a filter, so that they get it back in the same form.
@@ -90,13 +93,16 @@ pub enum Expiration {
     Date(UnixMs),
     /// Only delete markers without other versions are removed, if this is true.
     LoneMarkers(bool),
+    /// MinIO's `ExpiredObjectAllVersions`: this many days after it was written, it is deleted
+    /// permanently with all older versions.
+    AllVersions(u32),
 }
 
 /// When a version that is not current is deleted for good.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct NoncurrentExpiration {
-    /// So many days after it ceased to be the current one.
+    /// So many days after it ceased to be the current one. 0 in MinIO's rules that only keep a number.
     pub days: u32,
     /// So many newer versions that are not current either are kept.
     pub keep: Option<u32>,
@@ -226,7 +232,9 @@ impl Lifecycle {
         day: Day,
     ) -> Option<RuleDue> {
         self.earliest(object, |rule| match rule.expiration? {
-            Expiration::Days(days) => Some(day.later(modified_ms, days)),
+            Expiration::Days(days) | Expiration::AllVersions(days) => {
+                Some(day.later(modified_ms, days))
+            }
             Expiration::Date(at_ms) => Some(at_ms),
             Expiration::LoneMarkers(_) => None,
         })
@@ -234,10 +242,48 @@ impl Lifecycle {
 
     /// Returns when a delete marker with no remaining versions is removed.
     pub fn marker_expiry(&self, key: &str, modified_ms: UnixMs, day: Day) -> Option<RuleDue> {
-        self.earliest(&LifecycleSubject::without_data(key), |rule| match rule.expiration? {
-            Expiration::Days(days) => Some(day.later(modified_ms, days)),
+        let marker = LifecycleSubject::without_data(key);
+        let alone = self.earliest(&marker, |rule| match rule.expiration? {
+            Expiration::Days(days) | Expiration::AllVersions(days) => {
+                Some(day.later(modified_ms, days))
+            }
             Expiration::Date(at_ms) => Some(at_ms),
             Expiration::LoneMarkers(is_removed) => is_removed.then_some(modified_ms),
+        });
+        alone
+            .into_iter()
+            .chain(self.key_expiry(&marker, modified_ms, day))
+            .min_by_key(|it| it.at_ms)
+    }
+
+    /// Returns whether a rule can delete all versions of a key.
+    pub fn expires_keys(&self) -> bool {
+        self.rules.iter().any(|rule| {
+            rule.deleted_key_days.is_some()
+                || matches!(rule.expiration, Some(Expiration::AllVersions(_)))
+        })
+    }
+
+    /// Removes the actions that delete all versions of a key. MinIO skips them in a bucket with object
+    /// lock, which a bucket can get after its rules.
+    pub fn keep_keys(&mut self) {
+        for rule in &mut self.rules {
+            rule.deleted_key_days = None;
+            rule.expiration.take_if(|it| matches!(it, Expiration::AllVersions(_)));
+        }
+    }
+
+    /// Returns when a key loses all its versions. `newest` is its current object or delete marker.
+    pub fn key_expiry(
+        &self,
+        newest: &LifecycleSubject<'_>,
+        modified_ms: UnixMs,
+        day: Day,
+    ) -> Option<RuleDue> {
+        self.earliest(newest, |rule| match (newest.size, rule.expiration) {
+            (None, _) => Some(day.later(modified_ms, rule.deleted_key_days?)),
+            (Some(_), Some(Expiration::AllVersions(days))) => Some(day.later(modified_ms, days)),
+            (Some(_), _) => None,
         })
     }
 
@@ -349,6 +395,7 @@ mod tests {
             noncurrent: None,
             abort_upload_days: None,
             transitions: Vec::new(),
+            deleted_key_days: None,
         }
     }
 
@@ -524,14 +571,19 @@ mod tests {
         let moves = "92 92a9476c6163696572497281a44461797301 \
                      92aa5374616e64617264496181aa4e6f6e63757272656e749202c0";
 
-        for (transitions, stored) in [
-            (vec![], format!("9291 96{fields} c2")),
-            (transitions.into(), format!("9291 97{fields} {moves} c2")),
+        let bytes = |text: String| hex::decode(text.replace(' ', "")).unwrap();
+        let without_transitions = bytes(format!("9291 96{fields} c2"));
+        assert_eq!(Lifecycle::decode(&without_transitions), Some(rules.clone()));
+
+        for (transitions, deleted_key_days, stored) in [
+            (vec![], None, format!("9291 97{fields} 90 c2")),
+            (transitions.into(), None, format!("9291 97{fields} {moves} c2")),
+            (vec![], Some(9), format!("9291 98{fields} 90 09 c2")),
         ] {
-            let stored = stored.replace(' ', "");
             rules.rules[0].transitions = transitions;
-            assert_eq!(hex::encode(rules.encode()), stored);
-            assert_eq!(Lifecycle::decode(&hex::decode(stored).unwrap()), Some(rules.clone()));
+            rules.rules[0].deleted_key_days = deleted_key_days;
+            assert_eq!(rules.encode(), bytes(stored.clone()), "{stored}");
+            assert_eq!(Lifecycle::decode(&bytes(stored)), Some(rules.clone()));
         }
 
         assert_eq!(Lifecycle::decode(b"<xml>"), None);

@@ -15,6 +15,9 @@ use super::policy::PolicyMeaning;
 use super::user::{Authority, UserId};
 use crate::clock::UnixMs;
 
+/// The message for a request of the root user while `node.root_access` is off.
+pub const ROOT_DISABLED: &str =
+    "The root user is disabled by MINIO_API_ROOT_ACCESS or node.root_access on the server.";
 /// Maximum size in bytes of a policy, and of all inline policies of an entity together.
 pub const IAM_POLICY_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of managed policies of an entity, and of groups of a user, as on AWS.

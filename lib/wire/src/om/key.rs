@@ -257,6 +257,12 @@ pub enum WriteCondition {
         /// Whether the key must exist, because the request also has `If-Match: *`.
         must_exist: bool,
     },
+    /// For a deletion: a key without a visible object stays as it is, and the result names the delete
+    /// marker that it has.
+    OnlyVisible,
+    /// For a lifecycle rule that permanently deletes a current version. It must be unchanged, and
+    /// must not wait for replication.
+    IfReplicated(ObservedVersion),
 }
 
 impl WriteCondition {
@@ -264,7 +270,14 @@ impl WriteCondition {
     /// Conditions that contain an [`ObservedVersion`] are not checked here.
     pub fn decide(&self, current: Option<Etag>) -> Result<(), Rejection> {
         let holds = match (self, current) {
-            (Self::None | Self::IfUnchanged(_) | Self::IfNoncurrent { .. }, _) => true,
+            (
+                Self::None
+                | Self::OnlyVisible
+                | Self::IfUnchanged(_)
+                | Self::IfReplicated(_)
+                | Self::IfNoncurrent { .. },
+                _,
+            ) => true,
             (
                 Self::IfPresent | Self::IfMatch(_) | Self::IfNoneMatch { must_exist: true, .. },
                 None,

@@ -79,6 +79,27 @@ pub struct OmOverview {
     /// The bytes that only snapshots hold. They count for quotas too.
     #[serde(default)]
     pub snapshot_bytes: u64,
+    /// The unfinished uploads that have had no new part for a week, and that nothing will abort.
+    #[serde(default)]
+    pub abandoned_uploads: AbandonedUploads,
+}
+
+/// See [`OmOverview::abandoned_uploads`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AbandonedUploads {
+    /// Their number.
+    pub count: u64,
+    /// The total size of their parts in bytes.
+    pub bytes: u64,
+}
+
+impl AbandonedUploads {
+    /// Adds other uploads to these.
+    pub const fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.bytes += other.bytes;
+    }
 }
 
 /// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.

@@ -134,10 +134,38 @@ pub struct TargetSettings {
 pub struct TargetUrl<'a> {
     /// Whether its scheme asks for TLS.
     pub has_tls: bool,
-    /// The host and the port.
+    /// The host and the port. Kafka can have several, with commas between them.
     pub authority: &'a str,
     /// What follows the first slash.
     pub path: &'a str,
+}
+
+/// How a user authenticates to Kafka.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SaslMechanism {
+    /// The password itself.
+    Plain,
+    /// SCRAM-SHA-256.
+    ScramSha256,
+    /// SCRAM-SHA-512.
+    ScramSha512,
+}
+
+impl<'a> TargetUrl<'a> {
+    /// Returns the subject, stream or topic of a broker.
+    pub fn channel(&self) -> &'a str {
+        self.path.split('?').next().unwrap_or_default()
+    }
+
+    /// Returns the mechanism in the query `?sasl=NAME`, or `None` for any other query.
+    pub fn sasl(&self) -> Option<SaslMechanism> {
+        match self.path[self.channel().len()..].to_ascii_lowercase().as_str() {
+            "" | "?sasl=plain" => Some(SaslMechanism::Plain),
+            "?sasl=scram-sha-256" => Some(SaslMechanism::ScramSha256),
+            "?sasl=scram-sha-512" => Some(SaslMechanism::ScramSha512),
+            _ => None,
+        }
+    }
 }
 
 impl TargetSettings {
@@ -216,18 +244,23 @@ impl TargetSettings {
         // Check the URL.
         let [plain, secure] = self.kind.schemes();
         let url = self.split_url();
-        let TargetUrl { has_tls, authority, path } =
+        let url =
             url.ok_or_else(|| format!("the URL must start with {plain}:// or {secure}://"))?;
+        let (TargetUrl { has_tls, authority, path }, is_kafka) =
+            (url, self.kind == TargetKind::Kafka);
         require(
             !authority.contains('@'),
             "the URL must not contain the user or the secret: specify them separately",
         )?;
-        let port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
-        require(
-            is_word(authority, b"-_.:[]")
+        let is_address = |address: &str| {
+            let port = address.rsplit_once(':').filter(|_| !address.ends_with(']'));
+            is_word(address, b"-_.:[]")
                 && port.is_none_or(|(host, port)| {
                     !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
-                }),
+                })
+        };
+        require(
+            if is_kafka { authority.split(',').all(is_address) } else { is_address(authority) },
             "the URL needs a host, and a port from 1 to 65535 if it has one",
         )?;
         require(has_tls || self.authorities.is_none(), "CA certificates need a URL with TLS")?;
@@ -250,11 +283,15 @@ impl TargetSettings {
             }
             TargetKind::Nats | TargetKind::Redis | TargetKind::Kafka => {
                 require(
-                    is_word(path, b"-_.:"),
+                    is_word(if is_kafka { url.channel() } else { path }, b"-_.:"),
                     "the URL must end with /SUBJECT, /STREAM or /TOPIC",
                 )?;
+                require(
+                    url.sasl().is_some() && (has_user || url.channel() == path),
+                    "only ?sasl=scram-sha-256 or ?sasl=scram-sha-512 may follow the topic, with a user",
+                )?;
                 require(has_secret || !has_user, "a user needs a secret")?;
-                let needs_user = self.kind == TargetKind::Kafka && has_secret;
+                let needs_user = is_kafka && has_secret;
                 require(has_user || !needs_user, "a secret for Kafka needs a user")?;
             }
         }

@@ -2,6 +2,7 @@
 //!
 //! The encoding is a stable format. See `state::schema` for the rules.
 
+use crate::state::iam::limits::IamLimits;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::Table;
@@ -82,6 +83,9 @@ pub(crate) struct AccountRow {
     /// The access version of the last change of its entities that the leader has checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) edited_version: Option<u64>,
+    /// Only a change that sets `edited_version` widens them, so no field before this is omitted.
+    #[serde(default, skip_serializing_if = "IamLimits::is_aws")]
+    pub(crate) limits: IamLimits,
 }
 
 /// The row of an entity's unique id, or of an account's twelve-digit id. Calls read it, so it is

@@ -19,6 +19,7 @@ use wire::om::{
 };
 
 use super::keys;
+use super::limits::IamLimits;
 use super::rows::{self, account_key, iam_error, id_key, no_such};
 use super::rules::{check_name, invalid};
 use crate::state::apply::Apply;
@@ -156,7 +157,7 @@ impl Apply for ChangeAccount {
 }
 
 fn create(txn: &mut Txn<'_, '_>, account: &UserId, name: &str) -> Result<(), StateError> {
-    check_name("account", name, 64)?;
+    check_name("account", name, 64, IamLimits::Aws)?;
     let number = account_id(&account.0);
     let is_same = |other: &UserRow| {
         other.display_name.eq_ignore_ascii_case(name)

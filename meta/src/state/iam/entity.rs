@@ -14,12 +14,13 @@ use sha2::{Digest, Sha256};
 use store::{Rows, StoreError};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::om::{
-    ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind, IamErrorKind,
-    KEYS_PER_USER_MAX, POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion, Rejection,
-    SESSION_DEFAULT_S, UserId, account_id, id_of_bytes,
+    ATTACHMENTS_MAX, ChangeEntities, Edit, Entity, EntityChange, EntityCounts, EntityKind,
+    IamErrorKind, KEYS_PER_USER_MAX, POLICY_VERSIONS_MAX, PolicyDocument, PolicyRef, PolicyVersion,
+    Rejection, SESSION_DEFAULT_S, UserId, account_id, id_of_bytes,
 };
 
 use super::admin::{self, AdminActions, only_for_root};
+use super::limits::IamLimits;
 use super::rows::{self, EntityRow, entity_key, iam_error, id_key, link_key, no_such};
 use super::rules::{self, at_most, invalid};
 use super::{account, keys, names, principal};
@@ -59,6 +60,9 @@ pub(crate) struct EditReview {
     pub(crate) access_version: u64,
     /// Whether everything that the changes add may revoke access.
     pub(crate) is_revocation: bool,
+    /// The limits of the account from this change on.
+    #[serde(default, skip_serializing_if = "IamLimits::is_aws")]
+    pub(crate) limits: IamLimits,
 }
 
 impl Apply for EditEntities {
@@ -85,7 +89,8 @@ impl Apply for EditEntities {
             if row.edited_version > Some(review.access_version) {
                 return Err(Rejection::ObjectChanged.into());
             }
-            txn.put(ACCESS, &rows::account_key(&account), &AccountRow { edited_version, ..row })?;
+            let row = AccountRow { edited_version, limits: review.limits, ..row };
+            txn.put(ACCESS, &rows::account_key(&account), &row)?;
         }
 
         let mut last = None;
@@ -162,9 +167,9 @@ impl Editor<'_, '_, '_> {
                 return Err(invalid("No edit can follow the deletion of an entity."));
             }
             is_deleted = matches!(edit, Edit::Delete | Edit::Purge);
-            self.check_size(if is_deleted { row.entity.access_keys.len() } else { 0 })?;
+            self.check_size(if is_deleted { extra_rows_of_deletion(&row) } else { 0 })?;
             self.edit(&mut row, edit)?;
-            rules::check_counts(&row)?;
+            rules::check_counts(&row, self.limits())?;
         }
 
         // Write the entity, and invalidate the cached credentials that depend on it.
@@ -192,11 +197,14 @@ impl Editor<'_, '_, '_> {
         Ok(Some(row))
     }
 
-    /// Rejects the next edit unless its rows fit into the command. `keys` is the number of access
-    /// keys that it deletes.
-    fn check_size(&self, keys: usize) -> Result<(), StateError> {
-        let of_service_accounts = 2 * keys.saturating_sub(KEYS_PER_USER_MAX);
-        if self.txn.rows_written() + EDIT_ROWS_MAX + of_service_accounts <= COMMAND_ROWS_MAX {
+    fn limits(&self) -> IamLimits {
+        self.review.map(|review| review.limits).unwrap_or_default()
+    }
+
+    /// Rejects the next edit unless its rows fit into the command. `extra_rows` is the number that
+    /// it writes beyond [`EDIT_ROWS_MAX`].
+    fn check_size(&self, extra_rows: usize) -> Result<(), StateError> {
+        if self.txn.rows_written() + EDIT_ROWS_MAX + extra_rows <= COMMAND_ROWS_MAX {
             return Ok(());
         }
         Err(iam_error(IamErrorKind::LimitExceeded, "The call changes too much at once. Split it."))
@@ -233,7 +241,7 @@ impl Editor<'_, '_, '_> {
     }
 
     fn store(&mut self, row: EntityRow) -> Result<EntityRow, StateError> {
-        rules::check(&row)?;
+        rules::check(&row, self.limits())?;
 
         let Entity { kind, name, id, .. } = &row.entity;
         if let Some(other) = rows::by_name(self.txn, self.number, *kind, name)? {
@@ -469,6 +477,13 @@ impl Editor<'_, '_, '_> {
         row.entity.versions.clear();
         check_unused(row)
     }
+}
+
+/// Returns the number of rows for an entity's service accounts, and for its links beyond AWS's limits.
+fn extra_rows_of_deletion(row: &EntityRow) -> usize {
+    let links = row.group_ids.len() + row.entity.attached_policies.len();
+    2 * row.entity.access_keys.len().saturating_sub(KEYS_PER_USER_MAX)
+        + 2 * links.saturating_sub(2 * ATTACHMENTS_MAX)
 }
 
 fn exists(entity: &Entity) -> StateError {

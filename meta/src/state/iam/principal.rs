@@ -28,14 +28,12 @@ use wire::om::{
     built_in_policy,
 };
 
+use super::limits::IamLimits;
 use super::{account, admin, keys, rows};
 use crate::state::StateError;
 use crate::state::credentials::access::{self, Dependency};
 use crate::state::credentials::schema::{AccessKeyRow, UserRow};
 use crate::state::iam::rows::EntityRow;
-
-/// Maximum size in bytes of all policies of a user or role. Each gateway fetches and keeps them.
-const PRINCIPAL_POLICY_BYTES_MAX: usize = 192 << 10;
 
 /// What a session token holds. Tokens live for up to 36 hours, so this is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -279,7 +277,9 @@ pub(crate) fn of_entity(rows: &impl Rows, row: &EntityRow) -> Result<Credential,
 
         // Over the limit, an omitted policy could be a denial, so deny everything.
         let bytes: usize = policies.iter().map(|policy| policy.document.len()).sum();
-        if bytes > PRINCIPAL_POLICY_BYTES_MAX {
+        if bytes > IamLimits::Aws.principal_bytes_max()
+            && bytes > rows::account(rows, &row.owner)?.limits.principal_bytes_max()
+        {
             policies = vec![effective(String::new(), String::new().into())];
             break;
         }

@@ -1,14 +1,15 @@
 //! Validation of the names, formats and limits of IAM entities. They match those of AWS, except
-//! that policies may be larger and a user may have more access keys.
+//! that policies may be larger and a user may have more access keys. [`IamLimits`] widens some.
 //!
 //! `apply` enforces these rules, so changing them would change the result of replaying an old log.
 //! Different rules need a new feature level.
 
 use wire::om::{
-    ATTACHMENTS_MAX, Entity, EntityKind, IAM_POLICY_BYTES_MAX, IamErrorKind, KEYS_PER_USER_MAX,
-    POLICY_VERSIONS_MAX, ROLE_SESSION_MAX_S, SESSION_DEFAULT_S, UserId, provider_name,
+    Entity, EntityKind, IamErrorKind, KEYS_PER_USER_MAX, POLICY_VERSIONS_MAX, ROLE_SESSION_MAX_S,
+    SESSION_DEFAULT_S, UserId, provider_name,
 };
 
+use super::limits::IamLimits;
 use super::rows::iam_error;
 use crate::state::StateError;
 use crate::state::iam::rows::EntityRow;
@@ -37,25 +38,27 @@ pub(super) fn at_most(count: usize, max: usize, what: &str) -> Result<(), StateE
     Err(iam_error(IamErrorKind::LimitExceeded, message))
 }
 
-/// Rejects a name that is longer than `max` or has characters that IAM does not allow.
-pub(super) fn check_name(what: &str, name: &str, max: usize) -> Result<(), StateError> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte);
-    if (1..=max).contains(&name.len()) && name.bytes().all(is_allowed) {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "The {what} name is invalid. It must have 1 to {max} letters, digits or characters of \
-         +=,.@_-"
-    )))
+/// Rejects a name that is too long or has characters that are not allowed. `aws_max` is its maximum
+/// length on AWS.
+pub(super) fn check_name(
+    what: &str,
+    name: &str,
+    aws_max: usize,
+    limits: IamLimits,
+) -> Result<(), StateError> {
+    let rule = limits.check_name(name, aws_max);
+    rule.map_err(|rule| invalid(format!("The {what} name is invalid. It must have {rule}")))
 }
 
 /// Rejects an entity that lacks a part, or exceeds a limit.
-pub(super) fn check(row: &EntityRow) -> Result<(), StateError> {
+pub(super) fn check(row: &EntityRow, limits: IamLimits) -> Result<(), StateError> {
     let entity = &row.entity;
     match entity.kind {
-        EntityKind::User | EntityKind::Role => check_name(entity.kind.name(), &entity.name, 64)?,
+        // MinIO has no roles.
+        EntityKind::Role => check_name("role", &entity.name, 64, IamLimits::Aws)?,
+        EntityKind::User => check_name("user", &entity.name, 64, limits)?,
         EntityKind::Group | EntityKind::Policy => {
-            check_name(entity.kind.name(), &entity.name, 128)?
+            check_name(entity.kind.name(), &entity.name, 128, limits)?
         }
         EntityKind::Provider => check_provider(entity)?,
     }
@@ -82,7 +85,7 @@ pub(super) fn check(row: &EntityRow) -> Result<(), StateError> {
         }
     }
 
-    check_documents(entity)
+    check_documents(entity, limits)
 }
 
 /// Validates an IAM entity (such as a user, role or policy) by OM's rules, without storing it.
@@ -92,7 +95,7 @@ pub(super) fn check(row: &EntityRow) -> Result<(), StateError> {
 /// # Errors
 /// A message for the user if a name, path or tag is invalid, a policy document is missing, or a
 /// limit is exceeded. The documents are not parsed.
-pub fn check_entity(entity: &Entity) -> Result<(), String> {
+pub fn check_entity(entity: &Entity, limits: IamLimits) -> Result<(), String> {
     let (owner, group_ids) = (UserId(String::new()), entity.groups.clone());
     let row = EntityRow {
         is_changed_by_member: false,
@@ -102,7 +105,7 @@ pub fn check_entity(entity: &Entity) -> Result<(), String> {
         group_ids,
         last_version: 0,
     };
-    let checked = check(&row).and_then(|()| check_counts(&row));
+    let checked = check(&row, limits).and_then(|()| check_counts(&row, limits));
     let checked = checked.and_then(|()| at_most(entity.tags.len(), TAGS_MAX, "tags"));
     let keys = entity.access_keys.len();
     let checked = checked.and_then(|()| at_most(keys, KEYS_PER_USER_MAX, "access keys for a user"));
@@ -114,20 +117,20 @@ pub fn check_entity(entity: &Entity) -> Result<(), String> {
 
 /// Rejects an entity with too many references to other rows. This is checked after each edit, so
 /// that the next one has a bounded amount of work.
-pub(super) fn check_counts(row: &EntityRow) -> Result<(), StateError> {
-    at_most(row.entity.attached_policies.len(), ATTACHMENTS_MAX, "attached policies")?;
-    at_most(row.group_ids.len(), ATTACHMENTS_MAX, "groups for a user")
+pub(super) fn check_counts(row: &EntityRow, limits: IamLimits) -> Result<(), StateError> {
+    at_most(row.entity.attached_policies.len(), limits.attachments_max(), "attached policies")?;
+    at_most(row.group_ids.len(), limits.attachments_max(), "groups for a user")
 }
 
-fn check_documents(entity: &Entity) -> Result<(), StateError> {
-    entity.inline_policies.keys().try_for_each(|name| check_name("policy", name, 128))?;
+fn check_documents(entity: &Entity, limits: IamLimits) -> Result<(), StateError> {
+    entity.inline_policies.keys().try_for_each(|name| check_name("policy", name, 128, limits))?;
     let inline_bytes = entity.inline_policies.values().map(|document| document.text.len()).sum();
-    at_most(inline_bytes, IAM_POLICY_BYTES_MAX, "bytes in the inline policies together")?;
+    at_most(inline_bytes, limits.policy_bytes_max(), "bytes in the inline policies together")?;
 
     at_most(entity.versions.len(), POLICY_VERSIONS_MAX, "versions of a policy")?;
     let versions = entity.versions.iter().map(|version| &version.document);
     for document in versions.chain(&entity.trust_policy) {
-        at_most(document.text.len(), IAM_POLICY_BYTES_MAX, "bytes in a policy")?;
+        at_most(document.text.len(), limits.policy_bytes_max(), "bytes in a policy")?;
     }
 
     match entity.kind {

@@ -7,8 +7,9 @@ use crate::state::objects::schema::KeyRow;
 
 /// Checks in apply whether a write may replace or delete the object.
 pub(crate) fn check(condition: &WriteCondition, current: Option<&KeyRow>) -> Result<(), Rejection> {
-    if let WriteCondition::IfUnchanged(judged) | WriteCondition::IfNoncurrent { judged, .. } =
-        condition
+    if let WriteCondition::IfUnchanged(judged)
+    | WriteCondition::IfReplicated(judged)
+    | WriteCondition::IfNoncurrent { judged, .. } = condition
     {
         let is_unchanged =
             current.map_or(ObservedVersion::ABSENT, KeyRow::observed_version) == *judged;

@@ -82,6 +82,7 @@ impl LifecycleAction {
     pub(crate) fn condition(&self) -> WriteCondition {
         match self.target {
             LifecycleTarget::Current(judged) => WriteCondition::IfUnchanged(judged),
+            LifecycleTarget::Last(_, judged) => WriteCondition::IfReplicated(judged),
             LifecycleTarget::Noncurrent(_, judged, newer) => WriteCondition::IfNoncurrent {
                 judged,
                 newer,
@@ -113,6 +114,8 @@ impl LifecycleAction {
 pub(crate) enum LifecycleTarget {
     /// The current version of the key.
     Current(ObservedVersion),
+    /// The only version of the key, which is deleted permanently.
+    Last(VersionName, ObservedVersion),
     /// A version that is not current, and how many newer ones the rule keeps.
     Noncurrent(VersionName, ObservedVersion, u32),
     /// A delete marker without other versions.
@@ -184,7 +187,9 @@ impl LifecycleSearch<'_> {
             (KEY | VERSION, _) if !rule.transitions.is_empty() => true,
             (KEY, Some(Expiration::LoneMarkers(_)) | None) => false,
             (KEY, _) => true,
-            (VERSION, expiration) => expiration.is_some() || rule.noncurrent.is_some(),
+            (VERSION, expiration) => {
+                expiration.is_some() || rule.noncurrent.is_some() || rule.deleted_key_days.is_some()
+            }
             _ => rule.abort_upload_days.is_some(),
         };
         let range = |rule: &Rule| {
@@ -270,7 +275,7 @@ impl LifecycleSearch<'_> {
         let damaged = rows.scan_readable(table, &from, Some(end), &mut |row_key, value| {
             page.rows += 1;
             match table {
-                KEY => self.evaluate_current(row_key, value, page)?,
+                KEY => self.evaluate_current(rows, row_key, value, page)?,
                 _ => self.evaluate_upload(rows, row_key, value, page)?,
             }
             if self.is_full(page) {
@@ -287,6 +292,7 @@ impl LifecycleSearch<'_> {
 
     fn evaluate_current(
         &self,
+        rows: &impl Rows,
         row_key: &[u8],
         value: &[u8],
         page: &mut LifecyclePage,
@@ -306,12 +312,52 @@ impl LifecycleSearch<'_> {
         // The tags are not in the head, so decode the whole row only if a rule may apply.
         if evaluate(None) != (None, None) {
             let row = KeyRow::decode(row_key, value)?;
+            if let Some(due) = self.object_expires_key(key, &row)
+                && let Ok(key) = KeyName::new(key)
+            {
+                // It goes last, or an older version would become visible. A preview looks past that.
+                let is_last = version::latest_noncurrent(rows, self.bucket, &key)?.is_none();
+                if is_last || self.until_ms > self.now_ms {
+                    let target = LifecycleTarget::Last(head.name(), row.observed_version());
+                    self.add(page, name, target, head.size, Some(due));
+                }
+                return Ok(());
+            }
             let (expiry, transition) = evaluate(Some(&row.rest.state.settings.tags));
             let target = LifecycleTarget::Current(row.observed_version());
             self.add_move(page, name, target, head.size, transition);
             self.add(page, name, target, head.size, expiry);
         }
         Ok(())
+    }
+
+    /// Returns the rule that is due to delete a current object with all older versions.
+    fn object_expires_key(&self, key: &str, row: &KeyRow) -> Option<RuleDue> {
+        let tags = Some(row.rest.state.settings.tags.as_slice());
+        let object = LifecycleSubject { key, size: Some(row.head.size), tags };
+        let due = self.rules.key_expiry(&object, row.head.aged_from_ms(), self.day);
+        due.filter(|due| due.at_ms <= self.until_ms)
+    }
+
+    /// Returns the rule that is due to delete all versions of a key. `prefix` is that of its rows in
+    /// `version`.
+    fn key_expiry(&self, rows: &impl Rows, prefix: &[u8]) -> Result<Option<RuleDue>, StoreError> {
+        let key = name_of(prefix).and_then(|name| KeyName::from_bytes(&name).ok());
+        let Some(key) = key else { return Ok(None) };
+        let of_newest = || match version::current(rows, self.bucket, &key)? {
+            Some(row) => Ok(self.object_expires_key(key.as_str(), &row)),
+            None => Ok(match version::newest_noncurrent(rows, self.bucket, &key)? {
+                Some((_, VersionRow::Marker(marker))) => {
+                    let subject = LifecycleSubject::without_data(key.as_str());
+                    self.rules.key_expiry(&subject, marker.aged_from_ms(), self.day)
+                }
+                _ => None,
+            }),
+        };
+        match of_newest() {
+            Err(StoreError::Corrupt { .. }) => Ok(None),
+            due => due,
+        }
     }
 
     fn evaluate_upload(
@@ -352,11 +398,16 @@ impl LifecycleSearch<'_> {
         // The newest version of a key, if that is a delete marker and nothing older was read yet.
         let mut marker: Option<(Vec<u8>, DeleteMarker)> = None;
         let mut is_finished = true;
+        // Each page looks at a key's newest version again, because a client may have changed it.
+        let (expires_keys, mut key_expiry) = (self.rules.expires_keys(), None);
 
         let damaged = rows.scan_readable(VERSION, &from, Some(end), &mut |row_key, value| {
             page.rows += 1;
             let row = VersionRow::decode(row_key, value)?;
             let prefix = &row_key[..row_key.len().saturating_sub(VersionOrder::BYTES)];
+            if expires_keys && (key_expiry.is_none() || above.prefix.as_slice() != prefix) {
+                key_expiry = Some(self.key_expiry(rows, prefix)?);
+            }
             if above.prefix.as_slice() != prefix {
                 if let Some((row_key, marker)) = marker.take() {
                     self.evaluate_lone_marker(&row_key, &marker, page);
@@ -380,7 +431,9 @@ impl LifecycleSearch<'_> {
                 VersionRow::Marker(newest) if is_newest => {
                     marker = Some((row_key.to_vec(), newest))
                 }
-                row => self.evaluate_noncurrent(row_key, row, &mut above, page),
+                row => {
+                    self.evaluate_noncurrent(row_key, row, &mut above, key_expiry.flatten(), page)
+                }
             }
             if is_marker {
                 above.markers = above.markers.saturating_add(1);
@@ -449,6 +502,7 @@ impl LifecycleSearch<'_> {
         row_key: &[u8],
         row: VersionRow,
         above: &mut VersionsAbove,
+        key_expiry: Option<RuleDue>,
         page: &mut LifecyclePage,
     ) {
         let Some(name) = name_of(row_key) else { return };
@@ -485,6 +539,8 @@ impl LifecycleSearch<'_> {
 
         let Some(since_ms) = since_ms.or(above.modified_ms) else { return };
         let due = self.rules.noncurrent_expiry(&subject, since_ms, newer, self.day);
+        let key_expiry = key_expiry.filter(|all| due.is_none_or(|own| all.at_ms < own.at_ms));
+        let due = key_expiry.or(due);
         let due = due.map(|due| RuleDue { at_ms: due.at_ms.max(kept_until_ms), ..due });
 
         if let VersionRow::Object(row) = &row {
@@ -501,6 +557,7 @@ impl LifecycleSearch<'_> {
         }
 
         let noncurrent = due.and_then(|due| self.rules.rules[due.rule].noncurrent);
+        let noncurrent = noncurrent.filter(|_| key_expiry.is_none());
         let keep = noncurrent.and_then(|noncurrent| noncurrent.keep).unwrap_or(0);
         let found_before = page.found.len();
         self.add(

@@ -13,6 +13,7 @@
 pub(crate) mod checksum;
 pub(crate) mod condition;
 pub(crate) mod copy;
+pub(crate) mod idle_uploads;
 pub(crate) mod key;
 pub(crate) mod last_tags;
 pub(crate) mod lifecycle;

@@ -589,7 +589,7 @@ impl Apply for AbortUpload {
 impl DirectCall for AbortUpload {}
 
 /// Aborts an upload in progress, and subtracts it from the usage counters.
-fn abort(
+pub(super) fn abort(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
     upload: WriteId,

@@ -183,7 +183,7 @@ pub(crate) fn latest_noncurrent(
 }
 
 /// Returns the newest version in `version`. If there is no visible object, it is the latest of all.
-fn newest_noncurrent(
+pub(crate) fn newest_noncurrent(
     rows: &impl Rows,
     bucket: BucketId,
     key: &KeyName,
@@ -279,6 +279,9 @@ pub(crate) fn delete(
     key: &KeyName,
     condition: WriteCondition,
 ) -> Result<Option<VersionName>, StateError> {
+    if condition == WriteCondition::OnlyVisible && current(txn, bucket.id, key)?.is_none() {
+        return Ok(newest_noncurrent(txn, bucket.id, key)?.map(|(_, marker)| marker.name()));
+    }
     let cause = ChangeCause::Delete { by: bucket.owner.clone() };
     replace_current(txn, bucket, key, cause, condition, |_| Ok(None))
 }
@@ -476,7 +479,10 @@ pub(crate) fn remove(
 
     // A lifecycle rule must not remove a version until both the version and the change that made it
     // noncurrent are replicated. The next scan finds it again.
-    if let (WriteCondition::IfNoncurrent { .. }, VersionRow::Object(row)) = (&condition, &row)
+    if let (
+        WriteCondition::IfNoncurrent { .. } | WriteCondition::IfReplicated(_),
+        VersionRow::Object(row),
+    ) = (&condition, &row)
         && !row.rest.attributes.is_replica()
         && replication::replication_status(txn, bucket, key, row, StatusUse::Removal)?
             .is_some_and(|status| status != ReplicationStatus::Completed)

@@ -490,7 +490,14 @@ fn all_commands() -> Vec<Command> {
         withdrawn: vec![2],
         conflicts: Some(vec!["It is taken.".into()]),
     };
-    let newest = vec![root_key, postpone, provisioning.into()];
+    let idle = crate::state::objects::idle_uploads::AbortIdleUpload {
+        bucket: BucketId(3),
+        config_version: 2,
+        key: KeyName::new("idle").unwrap(),
+        upload: WriteId { session: SESSION, sequence: 3 },
+        active_ms: 5000,
+    };
+    let newest = vec![root_key, postpone, provisioning.into(), idle.into()];
     [commands(), of_journal, last, of_snapshots, newest].concat()
 }
 

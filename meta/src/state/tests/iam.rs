@@ -44,7 +44,14 @@ fn edit_entities(seed: u8, changes: Vec<EntityChange>) -> EditEntities {
 }
 
 fn reviewed(access_version: u64, command: EditEntities) -> EditEntities {
-    EditEntities { review: Some(EditReview { access_version, is_revocation: false }), ..command }
+    EditEntities {
+        review: Some(EditReview {
+            access_version,
+            is_revocation: false,
+            limits: Default::default(),
+        }),
+        ..command
+    }
 }
 
 fn add_key(access_key: &str) -> KeyEdit {

@@ -177,6 +177,7 @@ fn rule() -> Rule {
         noncurrent: None,
         abort_upload_days: None,
         transitions: Vec::new(),
+        deleted_key_days: None,
     }
 }
 
@@ -184,6 +185,7 @@ fn shown(found: &[LifecycleAction]) -> Vec<String> {
     let show = |found: &LifecycleAction| {
         let target = match found.target {
             LifecycleTarget::Current(_) => "current",
+            LifecycleTarget::Last(..) => "last",
             LifecycleTarget::Noncurrent(..) => "noncurrent",
             LifecycleTarget::LoneMarker(_) => "lone marker",
             LifecycleTarget::Upload(_) => "upload",

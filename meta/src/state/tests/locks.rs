@@ -167,6 +167,14 @@ fn other_commands(harness: &mut ModelHarness) -> Vec<Command> {
         RetainAccessKeys { access_keys: Vec::new() }.into(),
         PostponeDeletion::default().into(),
         wire::om::RecordProvisioning::default().into(),
+        crate::state::objects::idle_uploads::AbortIdleUpload {
+            bucket: harness.workload.bucket.id,
+            config_version: 0,
+            key: wire::names::KeyName::new("idle").unwrap(),
+            upload: wire::ids::WriteId::from_row_key(Default::default()),
+            active_ms: 0,
+        }
+        .into(),
         SetRootKey {
             replaces: None,
             row: RootKeyRow { access_key: "AK".into(), generation: 1, former: Vec::new() },

@@ -449,6 +449,7 @@ async fn create_bucket_if_missing(
             ),
         )),
         Err(CallError::Rejected(Rejection::NoSuchBucket)) => {
+            context.check_bucket_name(name)?;
             let request = om::CreateNamespaceBucket {
                 volume: s3_volume(),
                 name: name.clone(),

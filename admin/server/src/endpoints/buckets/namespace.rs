@@ -91,6 +91,7 @@ async fn list_buckets(
 async fn create_bucket(context: &AdminContext, request: CreateBucket) -> ApiResult<()> {
     let CreateBucket { volume, name, owner, quota, source } = request;
     let owner = owner.unwrap_or_else(|| context.root_user.clone());
+    context.check_bucket_name(&name)?;
     context.om(CreateNamespaceBucket { volume, name, owner, quota, source }).await
 }
 

@@ -51,7 +51,7 @@ enum KeyOwner {
 /// Fails if any request gets neither a user nor a definite rejection.
 pub(in crate::s3::mirror) async fn unconfirmed_users(
     source: &S3Client,
-    client_of: impl Fn(Credentials) -> anyhow::Result<S3Client>,
+    client_of: impl Fn(Credentials) -> S3Client,
     export: &IamExport,
 ) -> anyhow::Result<Option<UnconfirmedUsers>> {
     if let KeyOwner::Rejected(_) = key_owner(source).await.context("call MinIO's admin API")? {
@@ -62,7 +62,7 @@ pub(in crate::s3::mirror) async fn unconfirmed_users(
         if !user.status.is_enabled() {
             return anyhow::Ok(Some((name.clone(), Unconfirmed::Disabled)));
         }
-        let client = client_of(Credentials::new(name, user.secret_key.0.clone()))?;
+        let client = client_of(Credentials::new(name, user.secret_key.0.clone()));
         let owner = key_owner(&client).await;
         let reason = match owner.with_context(|| format!("ask MinIO about the user {name:?}"))? {
             KeyOwner::User(owner) if owner == *name => return Ok(None),

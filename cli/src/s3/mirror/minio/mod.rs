@@ -15,6 +15,7 @@
 mod admin;
 mod confirm;
 mod export;
+mod server_settings;
 mod users;
 
 use std::collections::BTreeMap;
@@ -25,11 +26,13 @@ use admin_api::{
 };
 use anyhow::{Context, ensure};
 pub(super) use auth::minio::bucket_policy;
+use meta::IamLimits;
 use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind, PolicyRef};
 
 use self::admin::{ADMIN_POLICY, ADMIN_TAG};
 pub(super) use self::confirm::{UnconfirmedUsers, unconfirmed_users};
 pub(super) use self::export::{IamExport, sorted};
+pub(super) use self::server_settings::report_lost_restrictions;
 use self::users::{ImportedKey, PATH, ROOT_KEY_MARKER, identity};
 use super::options::{MirrorOptions, Property};
 use super::report::MirrorReport;
@@ -89,12 +92,16 @@ impl<'a> IamImport<'a> {
         unconfirmed: &UnconfirmedUsers,
     ) -> anyhow::Result<()> {
         let of_others = self.entities.values().filter(|entity| entity.path != PATH);
-        let plan = users::plan(export, root, unconfirmed, of_others, wire::clock::now_ms());
+        let limits = if self.args.is_drop_in { IamLimits::Minio } else { IamLimits::Aws };
+        let plan = users::plan(export, root, unconfirmed, of_others, limits, wire::clock::now_ms());
+        plan.dropped_rights.iter().try_for_each(|(what, why)| self.report.dropped(what, why))?;
         plan.differences.iter().try_for_each(|(what, reason)| self.report.left(what, reason))?;
         for (name, reason) in &plan.admin_differences {
             let user = self.entities.get(&(EntityKind::User.name(), name.to_ascii_lowercase()));
             if self.args.wants(Property::AdminActions) && !user.is_some_and(is_admin_by_hand) {
-                self.report.left(&format!("user {name}"), reason)?;
+                let option =
+                    if self.args.is_drop_in { "" } else { ", or add --ignore admin-actions" };
+                self.report.dropped(&format!("user {name}"), format!("{reason}{option}"))?;
             }
         }
         plan.notes.into_iter().try_for_each(|note| self.report.note_once(note))?;

@@ -15,11 +15,12 @@ use anyhow::{Context, anyhow, bail, ensure};
 use auth::Action;
 use auth::minio::{Statement, Translation, identity_policy, translate};
 use jiff::Timestamp;
+use meta::IamLimits;
 use serde_json::Value;
 use wire::clock::UnixMs;
 use wire::om::{
-    Entity, EntityKind, IAM_POLICY_BYTES_MAX, PolicyDialect, PolicyDocument, PolicyMeaning,
-    PolicyRef, PolicyVersion, SERVICE_ACCOUNT_POLICY_BYTES_MAX, Secret, built_in_policy,
+    Entity, EntityKind, PolicyDialect, PolicyDocument, PolicyMeaning, PolicyRef, PolicyVersion,
+    SERVICE_ACCOUNT_POLICY_BYTES_MAX, Secret, built_in_policy,
 };
 
 use super::admin::{self, ADMIN_POLICY, ADMIN_TAG, AdminRights};
@@ -34,6 +35,8 @@ pub(super) const ROOT_KEY_MARKER: &str = "From MinIO. ";
 const LABEL_CHARS_MAX: usize = 60;
 /// The policies that every MinIO has. They are imported only if somebody uses them.
 const CANNED: [&str; 5] = ["consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"];
+/// Why the policies and keys of some identities are left out.
+const EXTERNAL: &str = "it was not imported: it is from LDAP or OpenID Connect";
 /// Maximum number of users that a note names.
 const NAMES_MAX: usize = 20;
 
@@ -54,8 +57,10 @@ pub(super) struct ImportPlan {
     pub(super) entities: Vec<(Entity, Vec<ImportedKey>)>,
     /// The service accounts of the root user.
     pub(super) root_keys: Vec<ImportedKey>,
-    /// What is left out or allows less, and why.
+    /// What is left out, and why.
     pub(super) differences: Vec<(String, String)>,
+    /// What allows less, or serves only identities that cannot exist here, and why.
+    pub(super) dropped_rights: Vec<(String, String)>,
     /// The users who lose some of MinIO's admin actions, and which.
     pub(super) admin_differences: Vec<(String, String)>,
     pub(super) notes: Vec<String>,
@@ -81,6 +86,7 @@ struct UserRights<'a> {
 struct ImportPlanner<'a> {
     export: &'a IamExport,
     unconfirmed: &'a UnconfirmedUsers,
+    limits: IamLimits,
     plan: ImportPlan,
     /// The kinds and lower-case names that are in use.
     taken: BTreeSet<(&'static str, String)>,
@@ -96,11 +102,13 @@ pub(super) fn plan<'a>(
     root: Option<&str>,
     unconfirmed: &'a UnconfirmedUsers,
     taken: impl Iterator<Item = &'a Entity>,
+    limits: IamLimits,
     now_ms: UnixMs,
 ) -> ImportPlan {
     let mut planner = ImportPlanner {
         export,
         unconfirmed,
+        limits,
         plan: ImportPlan::default(),
         taken: taken.map(identity).collect(),
         policies: BTreeMap::new(),
@@ -128,9 +136,12 @@ pub(super) fn plan<'a>(
         planner.attempt(format!("user {name}"), |planner| planner.add_user(name, groups));
     }
     for (id, account) in &export.service_accounts {
-        planner.attempt(format!("service account {id}"), |planner| {
-            planner.add_service_account(id, account, root, now_ms)
-        });
+        let what = format!("service account {id}");
+        if is_external(account) {
+            planner.plan.dropped_rights.push((what, EXTERNAL.to_owned()));
+        } else {
+            planner.attempt(what, |planner| planner.add_service_account(id, account, root, now_ms));
+        }
     }
 
     planner.name_external_users();
@@ -151,8 +162,13 @@ fn in_dialect(text: String, dialect: PolicyDialect) -> PolicyDocument {
     PolicyDocument { meaning, ..text.into() }
 }
 
-fn key(id: &str, secret: &Secret, is_active: bool) -> anyhow::Result<ImportedKey> {
-    meta::check_access_key(id, Some(secret)).map_err(|error| anyhow!(error))?;
+fn key(
+    id: &str,
+    secret: &Secret,
+    is_active: bool,
+    limits: IamLimits,
+) -> anyhow::Result<ImportedKey> {
+    meta::check_access_key(id, Some(secret), limits).map_err(|error| anyhow!(error))?;
     Ok(ImportedKey {
         id: id.to_owned(),
         secret: Some(secret.clone()),
@@ -169,16 +185,20 @@ impl<'a> ImportPlanner<'a> {
         what: String,
         add: impl FnOnce(&mut Self) -> anyhow::Result<BTreeSet<String>>,
     ) {
-        let reason = match add(self) {
-            Ok(losses) if losses.is_empty() => return,
-            Ok(losses) => format!("it allows less: {}", Vec::from_iter(losses).join("; ")),
-            Err(error) => format!("it was not imported: {error:#}"),
-        };
-        self.plan.differences.push((what, reason));
+        match add(self) {
+            Ok(losses) if losses.is_empty() => {}
+            Ok(losses) => {
+                let reason = format!("it allows less: {}", Vec::from_iter(losses).join("; "));
+                self.plan.dropped_rights.push((what, reason));
+            }
+            Err(error) => {
+                self.plan.differences.push((what, format!("it was not imported: {error:#}")))
+            }
+        }
     }
 
     fn add(&mut self, entity: Entity, keys: Vec<ImportedKey>) -> anyhow::Result<usize> {
-        meta::check_entity(&entity).map_err(|error| anyhow!(error))?;
+        meta::check_entity(&entity, self.limits).map_err(|error| anyhow!(error))?;
         let Entity { kind, name, .. } = &entity;
         ensure!(self.taken.insert(identity(&entity)), "another {} is called {name}", kind.name());
         self.plan.entities.push((entity, keys));
@@ -199,7 +219,7 @@ impl<'a> ImportPlanner<'a> {
             let text = sorted(document).to_string();
             let is_understood = losses.is_empty()
                 && !admin.may_deny
-                && text.len() <= IAM_POLICY_BYTES_MAX
+                && text.len() <= self.limits.policy_bytes_max()
                 && auth::Policy::parse_stored(&text, PolicyDialect::MinioOnly).is_ok();
             let document = match is_understood {
                 true => in_dialect(text, PolicyDialect::MinioOnly),
@@ -273,7 +293,7 @@ impl<'a> ImportPlanner<'a> {
         }
 
         self.add_admin_rights(&mut user, &policies)?;
-        let mut key = key(name, &export.users[name].secret_key, is_active)?;
+        let mut key = key(name, &export.users[name].secret_key, is_active, self.limits)?;
         if let Some(Unconfirmed::Disabled) = self.unconfirmed.get(name) {
             key.secret = None;
         }
@@ -303,8 +323,7 @@ impl<'a> ImportPlanner<'a> {
             ));
         } else if !allowed.is_empty() {
             let reason = format!(
-                "there is no equivalent of {}. Attach admin-monitoring or admin-full, or add \
-                 --ignore admin-actions",
+                "there is no equivalent of {}. Attach admin-monitoring or admin-full",
                 Vec::from_iter(allowed).join(", ")
             );
             self.plan.admin_differences.push((user.name.clone(), reason));
@@ -338,8 +357,11 @@ impl<'a> ImportPlanner<'a> {
         let description = format!("{mark}{}", label(account.description.as_deref()));
         let name = label(account.name.as_deref());
         let service_account = Some(wire::om::ServiceAccount { policy, name, description });
-        let key =
-            ImportedKey { expires_ms, service_account, ..key(id, &account.secret_key, is_active)? };
+        let key = ImportedKey {
+            expires_ms,
+            service_account,
+            ..key(id, &account.secret_key, is_active, self.limits)?
+        };
 
         match parent.map(|user| user.position) {
             Some(position) => self.plan.entities[position].1.push(key),
@@ -355,11 +377,6 @@ impl<'a> ImportPlanner<'a> {
         root: Option<&str>,
     ) -> anyhow::Result<Option<&UserRights<'a>>> {
         let name = account.parent.as_str();
-        let mut claims = account.claims.iter().flat_map(BTreeMap::keys);
-        let is_external = account.groups.as_ref().is_some_and(|groups| !groups.is_empty())
-            || claims.any(|claim| matches!(claim.as_str(), "ldapUser" | "roleArn" | "sub"));
-        ensure!(!is_external, "its parent {name} is from LDAP or OpenID Connect");
-
         if self.export.users.contains_key(name) {
             let user = self.users.get(name).with_context(|| format!("it needs the user {name}"))?;
             return Ok(Some(user));
@@ -379,7 +396,7 @@ impl<'a> ImportPlanner<'a> {
         let users = users.chain(export.external_policies.keys()).map(|name| format!("user {name}"));
         let groups = export.group_policies.keys().filter(|name| !export.groups.contains_key(*name));
         for what in users.chain(groups.map(|name| format!("group {name}"))) {
-            self.attempt(what, |_| bail!("it is from LDAP or OpenID Connect"));
+            self.plan.dropped_rights.push((what, EXTERNAL.to_owned()));
         }
         for name in &export.unknown_entries {
             self.attempt(format!("entry {name}"), |_| bail!("its meaning is not known"));
@@ -416,6 +433,13 @@ impl<'a> ImportPlanner<'a> {
             }
         }
     }
+}
+
+/// Returns whether the parent of a service account signs in with LDAP or OpenID Connect.
+fn is_external(account: &ServiceAccount) -> bool {
+    let mut claims = account.claims.iter().flat_map(BTreeMap::keys);
+    account.groups.as_ref().is_some_and(|groups| !groups.is_empty())
+        || claims.any(|claim| matches!(claim.as_str(), "ldapUser" | "roleArn" | "sub"))
 }
 
 /// Returns when a service account expires. MinIO writes the year 1 or 1970 for "never".

@@ -85,7 +85,8 @@ const WITHOUT_EFFECT: &str = "s3:HeadBucket";
 
 /// The actions of MinIO that decide no request here.
 const ONLY_IN_MINIO: &str = "s3:DeleteBucketCors s3:ForceDeleteBucket s3:GetObjectVersionForReplication \
-    s3:HeadBucket s3:PutObjectFanOut \
+    s3:GetBucketQOS s3:PutBucketQOS s3:GetInventoryConfiguration s3:PutInventoryConfiguration \
+    s3:HeadBucket s3:PutObjectFanOut s3:ReplicateObject s3:UpdateObjectEncryption \
     s3:ReplicateDelete s3:ReplicateTags s3:ResetBucketReplicationState s3:RestoreObject";
 
 /// Returns whether a pattern names an action that exists here or in MinIO.

@@ -16,18 +16,17 @@ use super::{MinioStatement, actions, has_unverified_variable};
 use crate::error::clip;
 use crate::policy::error::PolicyError;
 use crate::policy::json::Json;
+use crate::policy::parse::IDENTITY_POLICY_BYTES_MAX;
 use crate::policy::statement::S3_ARN;
 use crate::request::action::ActionSet;
 
-/// Maximum size of a policy in bytes, as on MinIO.
-const POLICY_BYTES_MAX: usize = 20 << 10;
 /// The elements of a statement. MinIO ignores the principal in the policy of a user.
 const FIELDS: &str = "Sid Effect Principal Action NotAction Resource NotResource Condition";
 
 /// Returns the document for AWS's parser, and MinIO's reading of the same statements. The document
 /// ends with one more statement if the policy denies an action outside S3.
 pub(in crate::policy) fn parse(text: &str) -> Result<(String, Vec<MinioStatement>), PolicyError> {
-    if text.len() > POLICY_BYTES_MAX {
+    if text.len() > IDENTITY_POLICY_BYTES_MAX {
         return Err(PolicyError::new("The policy exceeds the maximum allowed size"));
     }
     let invalid = |_| PolicyError::new("This policy contains invalid Json");

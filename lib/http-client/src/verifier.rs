@@ -1,25 +1,23 @@
-//! TLS for a server that is known by its certificate or its authority, whatever its name is. The
-//! handshake still proves that the peer has the key of the certificate that it shows.
+//! TLS for a client that has no certificate of its own. It accepts a server whose certificate
+//! [`Authorities`] vouch for, or one that is *pinned*, whatever its name is. The handshake still
+//! proves that the peer has the key of the certificate that it shows.
 
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::client::{
-    WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor,
-};
+use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 use wire::cluster::join::Fingerprint;
 
-use crate::{ClientTls, WallClock};
+use crate::tls::provider;
+use crate::{Authorities, ClientTls, WallClock};
 
 /// Which certificate a server may show.
 #[derive(Debug, Clone)]
@@ -34,40 +32,47 @@ pub enum CertificatePin {
 
 impl CertificatePin {
     /// Returns settings that accept the pinned certificate. They also accept one for `name`, or
-    /// else for the host, that an authority in the PEM file `others` has signed.
-    pub fn into_tls(self, name: Option<String>, others: Option<&Path>) -> Arc<dyn ClientTls> {
-        #[expect(deprecated, reason = "the successor, AWS-LC, is a large C library to build")]
-        let provider = Arc::new(crypto::ring::default_provider());
-        let mut roots = RootCertStore::empty();
-        if let Some(Ok(pem)) = others.map(platform::user_file::read) {
-            let certificates = CertificateDer::pem_slice_iter(pem.as_bytes());
-            roots.add_parsable_certificates(certificates.map_while(Result::ok));
-        }
-        let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
-        let verifier = PinVerifier {
-            pin: self.clone(),
-            signed: signed.build().ok(),
-            algorithms: provider.signature_verification_algorithms,
-        };
+    /// else for the host, that `others` vouch for.
+    pub fn into_tls(self, name: Option<String>, others: Option<Authorities>) -> Arc<dyn ClientTls> {
+        VerifyingTls::shared(Some(self), others, name)
+    }
+}
 
-        let config = ClientConfig::builder_with_details(provider, Arc::new(WallClock))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_no_client_auth();
-        Arc::new(PinnedTls { config: config.into(), name, pin: self })
+impl Authorities {
+    /// Returns settings that accept their certificates for `name`, or else for the host.
+    pub fn into_tls(self, name: Option<String>) -> Arc<dyn ClientTls> {
+        VerifyingTls::shared(None, Some(self), name)
     }
 }
 
 #[derive(Debug)]
-struct PinnedTls {
+struct VerifyingTls {
     config: Arc<ClientConfig>,
+    verifier: Arc<Verifier>,
     name: Option<String>,
-    pin: CertificatePin,
 }
 
-impl ClientTls for PinnedTls {
+impl VerifyingTls {
+    fn shared(
+        pin: Option<CertificatePin>,
+        authorities: Option<Authorities>,
+        name: Option<String>,
+    ) -> Arc<Self> {
+        let provider = provider();
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(Verifier { pin, authorities, algorithms });
+        let mut config = ClientConfig::builder_with_details(provider, Arc::new(WallClock))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_no_client_auth();
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        Arc::new(Self { config: config.into(), verifier, name })
+    }
+}
+
+impl ClientTls for VerifyingTls {
     fn config(&self) -> io::Result<Arc<ClientConfig>> {
         Ok(self.config.clone())
     }
@@ -76,44 +81,45 @@ impl ClientTls for PinnedTls {
         self.name.as_deref()
     }
 
-    fn explain(&self, _: &str, error: io::Error) -> io::Error {
-        io::Error::other(match &self.pin {
-            CertificatePin::Any => return error,
-            CertificatePin::Exact(_) => format!(
+    fn explain(&self, server_name: &str, error: io::Error) -> io::Error {
+        io::Error::other(match (&self.verifier.pin, &self.verifier.authorities) {
+            (Some(CertificatePin::Exact(_)), _) => format!(
                 "{error} (expected the certificate in the server's own files; to trust a CA \
                  instead, pass --ca PEM)"
             ),
-            CertificatePin::Authority(fingerprint) => {
-                format!(
-                    "{error} (a node of the cluster with the fingerprint {fingerprint} is expected)"
-                )
-            }
+            (Some(CertificatePin::Authority(fingerprint)), _) => format!(
+                "{error} (a node of the cluster with the fingerprint {fingerprint} is expected)"
+            ),
+            (None, Some(Authorities { name, .. })) => format!(
+                "{error} (the certificate is verified against {name} for the name {server_name}; \
+                 to trust another CA, pass --ca PEM)"
+            ),
+            _ => return error,
         })
     }
 }
 
 #[derive(Debug)]
-struct PinVerifier {
-    pin: CertificatePin,
-    /// Checks any other certificate. `None` if there is no authority.
-    signed: Option<Arc<WebPkiServerVerifier>>,
+struct Verifier {
+    pin: Option<CertificatePin>,
+    authorities: Option<Authorities>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl PinVerifier {
-    fn check(
+impl Verifier {
+    fn check_pin(
         &self,
         certificate: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         match &self.pin {
-            CertificatePin::Any => Ok(()),
-            CertificatePin::Exact(own) if own == certificate => Ok(()),
-            CertificatePin::Exact(_) => {
+            Some(CertificatePin::Any) => Ok(()),
+            Some(CertificatePin::Exact(own)) if own == certificate => Ok(()),
+            Some(CertificatePin::Exact(_)) | None => {
                 Err(CertificateError::ApplicationVerificationFailure.into())
             }
-            CertificatePin::Authority(fingerprint) => {
+            Some(CertificatePin::Authority(fingerprint)) => {
                 let authority = chain.iter().find(|it| Fingerprint::of(it) == *fingerprint);
                 let mut roots = RootCertStore::empty();
                 roots.add(authority.ok_or(CertificateError::UnknownIssuer)?.clone())?;
@@ -124,19 +130,17 @@ impl PinVerifier {
     }
 }
 
-impl ServerCertVerifier for PinVerifier {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match (self.check(certificate, chain, now), &self.signed) {
-            (Err(_), Some(signed)) => {
-                signed.verify_server_cert(certificate, chain, name, ocsp, now)
-            }
+        match (self.check_pin(certificate, chain, now), &self.authorities) {
+            (Err(_), Some(authorities)) => authorities.verify(certificate, chain, name, now),
             (checked, _) => checked.map(|()| ServerCertVerified::assertion()),
         }
     }

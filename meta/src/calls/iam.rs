@@ -19,12 +19,12 @@ use wire::om::{
 };
 
 use super::Handle;
+use crate::iam_limits::IamLimits;
 use crate::leader_memory::LeaderMemory;
 use crate::server::Om;
 use crate::state::buckets::bucket;
 use crate::state::credentials::access;
 use crate::state::iam::entity::{EditEntities, EditReview};
-use crate::state::iam::limits::IamLimits;
 use crate::state::iam::principal::{self, SessionPolicy, TokenClaims, TokenOrigin};
 use crate::state::iam::rows::{self, iam_error, no_such};
 use crate::state::iam::{account, admin, describe_keys, is_revocation, names, policy_size};

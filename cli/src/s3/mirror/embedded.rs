@@ -11,10 +11,10 @@ use s3_client::S3Client;
 use super::bucket::MirrorRun;
 use super::cleanup::Cleanup;
 use super::directories::MinioDirectories;
-use super::minio::report_lost_restrictions;
 use super::options::{MirrorOptions, MirrorTarget, Property};
 use super::report::{MirrorOutcome, MirrorReport, ReportFormat};
 use super::run::{import_users, whole_buckets};
+use super::server_settings::report_lost_restrictions;
 use super::source::MirrorSource;
 use crate::show::size;
 

@@ -27,6 +27,7 @@ mod read_back;
 mod record;
 mod report;
 mod run;
+mod server_settings;
 mod settings;
 mod source;
 

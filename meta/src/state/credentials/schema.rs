@@ -2,7 +2,7 @@
 //!
 //! The encoding is a stable format. See `state::schema` for the rules.
 
-use crate::state::iam::limits::IamLimits;
+use crate::iam_limits::IamLimits;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use store::Table;

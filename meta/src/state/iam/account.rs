@@ -19,9 +19,9 @@ use wire::om::{
 };
 
 use super::keys;
-use super::limits::IamLimits;
 use super::rows::{self, account_key, iam_error, id_key, no_such};
 use super::rules::{check_name, invalid};
+use crate::iam_limits::IamLimits;
 use crate::state::apply::Apply;
 use crate::state::buckets::schema::{
     OWNER, SCHEDULE, USAGE, UsageRow, bucket_row_key, owner_row_key,

@@ -20,10 +20,10 @@ use wire::om::{
 };
 
 use super::admin::{self, AdminActions, only_for_root};
-use super::limits::IamLimits;
 use super::rows::{self, EntityRow, entity_key, iam_error, id_key, link_key, no_such};
 use super::rules::{self, at_most, invalid};
 use super::{account, keys, names, principal};
+use crate::iam_limits::IamLimits;
 use crate::state::apply::Apply;
 use crate::state::buckets::metadata_usage::{self, Purpose, Resource};
 use crate::state::credentials::access;

@@ -19,7 +19,7 @@
 //! group or managed policy can affect many users, so it updates the account's `id` row, which
 //! invalidates all users and roles of the account.
 //!
-//! * `rows`: row keys and queries. `rules` and `limits`: formats and limits.
+//! * `rows`: row keys and queries. `rules`: formats and limits.
 //! * `account`, `entity` and `keys`: the commands.
 //! * `principal`: which policies apply to an access key or a session token.
 //! * `admin`: prevents IAM users from granting themselves access to the admin API.
@@ -31,7 +31,6 @@ pub(crate) mod account;
 pub(crate) mod admin;
 pub(crate) mod entity;
 mod keys;
-pub(crate) mod limits;
 pub(crate) mod names;
 pub(crate) mod policy_size;
 pub(crate) mod principal;

@@ -12,8 +12,8 @@ use wire::om::{
     ChangeEntities, Edit, EntityKind, IamErrorKind, PolicyRef, account_id, built_in_policy,
 };
 
-use super::limits::IamLimits;
 use super::rows::{self, EntityRow, entity_key, iam_error};
+use crate::iam_limits::IamLimits;
 use crate::state::credentials::schema::ACCESS;
 use crate::state::{RowsExt, StateError};
 

@@ -28,8 +28,8 @@ use wire::om::{
     built_in_policy,
 };
 
-use super::limits::IamLimits;
 use super::{account, admin, keys, rows};
+use crate::iam_limits::IamLimits;
 use crate::state::StateError;
 use crate::state::credentials::access::{self, Dependency};
 use crate::state::credentials::schema::{AccessKeyRow, UserRow};

@@ -9,8 +9,8 @@ use wire::om::{
     SESSION_DEFAULT_S, UserId, provider_name,
 };
 
-use super::limits::IamLimits;
 use super::rows::iam_error;
+use crate::iam_limits::IamLimits;
 use crate::state::StateError;
 use crate::state::iam::rows::EntityRow;
 

@@ -15,7 +15,6 @@
 mod admin;
 mod confirm;
 mod export;
-mod server_settings;
 mod users;
 
 use std::collections::BTreeMap;
@@ -32,7 +31,6 @@ use wire::om::{AccessKeyInfo, Edit, Entity, EntityKind, PolicyRef};
 use self::admin::{ADMIN_POLICY, ADMIN_TAG};
 pub(super) use self::confirm::{UnconfirmedUsers, unconfirmed_users};
 pub(super) use self::export::{IamExport, sorted};
-pub(super) use self::server_settings::report_lost_restrictions;
 use self::users::{ImportedKey, PATH, ROOT_KEY_MARKER, identity};
 use super::options::{MirrorOptions, Property};
 use super::report::MirrorReport;

@@ -38,7 +38,7 @@ impl IamLimits {
     }
 
     /// Returns the maximum number of an entity's managed policies, and of a user's groups.
-    pub(super) const fn attachments_max(self) -> usize {
+    pub(crate) const fn attachments_max(self) -> usize {
         match self {
             Self::Aws => ATTACHMENTS_MAX,
             // One command must be able to write the rows of both.
@@ -48,7 +48,7 @@ impl IamLimits {
 
     /// Returns the maximum size in bytes of all policies of a user or role. Each gateway fetches
     /// and keeps them.
-    pub(super) const fn principal_bytes_max(self) -> usize {
+    pub(crate) const fn principal_bytes_max(self) -> usize {
         match self {
             Self::Aws => 192 << 10,
             Self::Minio => 1 << 20,

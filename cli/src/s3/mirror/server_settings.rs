@@ -3,9 +3,9 @@
 
 use tokio::task::spawn_blocking;
 
+use super::directories::MinioDirectories;
+use super::report::MirrorReport;
 use crate::connection::variables::variable;
-use crate::s3::mirror::directories::MinioDirectories;
-use crate::s3::mirror::report::MirrorReport;
 
 /// The settings that have an effect as variables, each with MinIO's default.
 const OBEYED: [(&str, &str); 3] = [
@@ -18,7 +18,7 @@ const AUTHORIZERS: [&str; 3] =
     ["MINIO_POLICY_PLUGIN_URL", "MINIO_POLICY_OPA_URL", "MINIO_ETCD_ENDPOINTS"];
 
 /// Reports each as a difference.
-pub(in crate::s3::mirror) async fn report_lost_restrictions(
+pub(super) async fn report_lost_restrictions(
     directories: &MinioDirectories,
     report: &MirrorReport,
 ) -> anyhow::Result<()> {

@@ -209,8 +209,9 @@ fn add_silos_policy(files: &mut BTreeMap<&str, Value>) {
     const NAME: &str = "consolereadonly";
     let mappings = ["user_mappings.json", "group_mappings.json"].map(|it| files[it].as_object());
     let mappings = mappings.into_iter().flatten().flat_map(|all| all.values());
-    let mut names = mappings.filter_map(|it| it["policy"].as_str()).flat_map(|it| it.split(','));
-    if names.any(|name| name.trim() == NAME) && files["policies.json"][NAME].is_null() {
+    let names = mappings.filter_map(|it| it["policy"].as_str()).flat_map(|it| it.split(','));
+    let is_named = names.map(str::trim).any(|name| name == NAME);
+    if is_named && files["policies.json"][NAME].is_null() {
         let actions = ["s3:GetBucketLocation", "s3:GetObject", "s3:ListBucket"];
         let statement =
             json!({"Effect": "Allow", "Action": actions, "Resource": ["arn:aws:s3:::*"]});

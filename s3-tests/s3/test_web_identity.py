@@ -352,8 +352,8 @@ def test_a_condition_on_an_issuer_in_another_case_is_not_met(root, issuer):
     assert (person.reads(bucket), person.writes(bucket)) == (OK, DENIED)
 
     (trusted,) = role["AssumeRolePolicyDocument"]["Statement"]
-    role = root.new_role(trusted | {"Condition": other})
-    assert outcome(assume, root, role, issuer.token()) == DENIED
+    error = error_of(root.new_role, trusted | {"Condition": other})["Error"]
+    assert error["Code"] == "MalformedPolicyDocument" and "can never match" in error["Message"]
 
 
 def test_a_trust_policy_can_name_a_host_without_a_dot(root):
